@@ -75,7 +75,7 @@ def parse_bytes(text: str | int) -> int:
         text: "512m", "1.5GiB", "1024", "64 kb" or a plain number of bytes.
 
     Raises:
-        InvalidRequest: Not a size, negative, or above `SIZE_BYTES_MAX`.
+        InvalidRequest: The value is not a size, or is negative or above `SIZE_BYTES_MAX`.
     """
     if isinstance(text, int):
         return _check_size_range(text, str(text) if abs(text) < 10**UNIT_TEXT_LENGTH_MAX else "…")
@@ -113,7 +113,7 @@ def parse_cpus(text: str | int | float) -> int:
     """Return a CPU count in milli-CPUs, >= 0, rounded up: "0.5" is 500.
 
     Raises:
-        InvalidRequest: Not a decimal number, negative, or above `CPU_MILLIS_MAX`.
+        InvalidRequest: The value is not a decimal number, or is negative or above `CPU_MILLIS_MAX`.
     """
     if isinstance(text, int) and abs(text) > CPU_MILLIS_MAX:
         raise InvalidRequest(f"a number of CPUs is at most {CPU_MILLIS_MAX // 1000}")
@@ -142,7 +142,7 @@ def parse_duration(text: str) -> float:
         text: Numbers with units, summed: "1m30s", "300ms", "1.5h". "0" needs no unit.
 
     Raises:
-        InvalidRequest: Not a duration, or longer than `DURATION_S_MAX`.
+        InvalidRequest: The value is not a duration, or is longer than `DURATION_S_MAX`.
     """
     _check_text_length(text)
     if text == "0":

@@ -221,7 +221,7 @@ class Channels:
         """Await a call's reply, with a connect timeout until a scheduler has responded once.
 
         Raises:
-            DeadlineExceeded: Not connected after `unreachable_s`.
+            DeadlineExceeded: The channel was not connected after `unreachable_s`.
         """
         if self._has_any_responded:
             return await call

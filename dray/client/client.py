@@ -661,7 +661,8 @@ class Client(
             spec: The repository, branch and files.
             credentials: The repository's secrets; those of a replaced sync are never kept.
             write: Write options; `if_revision` is the sync's.
-            user: Whose rights it has; empty: the caller's. Only an admin may name another.
+            user: The user whose rights the sync has; empty: the caller's. Only an admin may name
+                another.
             replace: Proceed although the project, or a sync of it, exists.
         """
         request = cluster_pb2.SetSyncRequest(
@@ -946,7 +947,7 @@ class Client(
             kinds: Only events of these kinds.
             level_min: No less serious than this; None: any.
             since_unix_s: No older than this.
-            items_max: At most so many.
+            items_max: The maximum number of events.
         """
         request = cluster_pb2.ListEventsRequest(
             page=types_pb2.PageRequest(items_max=items_max),

@@ -54,7 +54,7 @@ class TakeoverCalls(UnaryCalls):
         """Deploy a project in place of its containers of `docker compose`; does not wait.
 
         Args:
-            project: As its files have it, at most 4 MiB with its configs and secrets.
+            project: The project as its files have it, at most 4 MiB with its configs and secrets.
             node: The node of the containers.
             write: Write options; with `dry_run` only the plan is returned.
             timeout_s: How long the project's tasks may take to serve, before Compose's containers
@@ -62,7 +62,8 @@ class TakeoverCalls(UnaryCalls):
             built_services: The services whose images `dray up` builds.
             directories: The paths on the node that its local directories stand for.
             accepts_differences: Go on although it differs from the containers.
-            registry_credentials: As in `apply_project`.
+            registry_credentials: Credentials for the registries of the project's images, as in
+                `apply_project`.
             source: The files that the project was loaded from, as in `apply_project`.
             omits_plugin: Do not make `docker compose` on the node run `dray compose`.
         """

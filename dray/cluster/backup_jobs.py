@@ -252,7 +252,7 @@ class BackupReport:
     """A node's progress or result in a `BackupJob`.
 
     Attributes:
-        progress: How far it is; sent every second.
+        progress: The progress of the operation; sent every second.
         snapshots: Some of the listed snapshots; at most 1,000.
         saved: A new snapshot.
         summary: One sentence on the result of a setup or a verification.
@@ -281,7 +281,7 @@ class TunnelData:
 
     Attributes:
         connection: Number of the connection, from 1. restic's side opens it by using a new one.
-        data: At most 64 KiB.
+        data: The bytes, at most 64 KiB.
         is_end: The sender has closed the connection.
         waiting_name: The connection's only message: it waits under this name for a relay of its
             own.
@@ -298,7 +298,7 @@ class TunnelConnection:
     """Asks a node to connect a relay to one of restic's connections.
 
     Attributes:
-        name: As in `TunnelData.waiting_name`.
+        name: The connection's name, as in `TunnelData.waiting_name`.
     """
 
     name: str

@@ -111,7 +111,7 @@ class HeldLeases:
 
     Attributes:
         volume: Docker's name of the volume.
-        leases: Oldest first. The node enforces the newest that it has ever acquired.
+        leases: The leases, oldest first. The node enforces the newest that it has ever acquired.
     """
 
     volume: str = ""
@@ -178,7 +178,7 @@ class ReplicaVolume:
     Attributes:
         project: The volume's project.
         spec: The volume's name, key and labels.
-        lineage: Identifies its current copy; it changes whenever another copy takes over.
+        lineage: Identifies the volume's current copy; it changes whenever another copy takes over.
     """
 
     project: str
@@ -193,7 +193,7 @@ class StandingGrant:
     Attributes:
         transfer: Without an address: the source takes that from gossip.
         volumes: The volumes, which are snapshotted at one instant.
-        interval_s: Between two snapshots.
+        interval_s: Time between two snapshots, seconds.
         snapshot_prefix: Begins the ids of all snapshots for this holder.
         is_continuous: Changes are sent as they come. Otherwise the node sends only when the
             leader's round is overdue.
@@ -284,7 +284,7 @@ class PoolVolume:
         project: The volume's project.
         key: The volume's key in the Compose file.
         is_writable: The pool has a writable copy, which containers mount as a Docker volume.
-        snapshots: Oldest first.
+        snapshots: The volume's snapshots, oldest first.
     """
 
     name: str = ""

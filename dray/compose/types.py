@@ -137,8 +137,10 @@ class Problem:
     """An error or a warning about a Compose file.
 
     Attributes:
-        position: Where; None when it is about no particular place (no file at all).
-        path: What, as a path of keys: "services.web.ports[0]"; empty for the file as a whole.
+        position: The position in a file; None when the problem is about no particular place (no
+            file at all).
+        path: The value concerned, as a path of keys: "services.web.ports[0]"; empty for the file as
+            a whole.
         message: What is wrong with it.
         hint: What to do.
         kind: As a warning, with which others it is grouped, and when it is shown.
@@ -163,7 +165,7 @@ class Build:
     """An image that the client builds and pushes before it applies the project.
 
     Attributes:
-        service: Whose image.
+        service: The service whose image is built.
         image: The reference that the service runs and the build is tagged with.
         options: `build` as the canonical config has it.
         runners: The services that run the image, however they spell its name.

@@ -27,9 +27,10 @@ class BackupPolicy:
         keep: How many of the newest backups are kept, 1 to 1,000.
         verify: When the newest backup is verified; empty: never.
         pause_s: The longest time for which writers may be frozen (`pause`), 0.1 to 300.
-        is_consistent: False: the files are read in place, with no pause and no local copy.
-        service: Whose container runs the hooks and the health check; empty: the only long-running
-            service that mounts the volume.
+        is_consistent: Whether the backup shows a single moment. False: the files are read in place,
+            with no pause and no local copy.
+        service: The service whose container runs the hooks and the health check; empty: the only
+            long-running service that mounts the volume.
         before: Runs before the files are read.
         after: Runs after the files were read.
         hook_timeout_s: Timeout of each hook.

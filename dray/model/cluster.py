@@ -173,7 +173,8 @@ class ServiceRecord:
         socket_users: The revision's tasks use Docker's socket with the rights that all of these
             have; empty: those of `by`.
         git_commit: The commit that a sync deployed it from; empty: no sync created it.
-        confinement: None: its project was not a tenant's when it was made.
+        confinement: The restrictions of a tenant's revision. None: the project was not a tenant's
+            when the revision was made.
         stopped_replicas: The replicas that it had before `dray stop`; 0: not stopped that way.
         stays_stopped: `dray scale` or its file set it to 0, so `dray start` starts it only by name.
         changed_contents: The paths of the secrets and configs whose new content it brought.
@@ -286,7 +287,7 @@ class Event:
 
     Attributes:
         sequence: Number within the cluster; only grows.
-        unix_s: When.
+        unix_s: When the event happened.
         kind: What the event is about.
         level: The event's severity.
         subject: The object's display name: "shop/web.2", "node n3".

@@ -345,7 +345,8 @@ class ContainerSpec:
         user: "uid[:gid]" or names.
         group_add: Further groups.
         working_dir: Absolute path.
-        hostname: None: the slot's name; the container's id if it mounts Docker's socket.
+        hostname: The container's host name. None: the slot's name; the container's id if it mounts
+            Docker's socket.
         domainname: As the file says it.
         labels: Labels of the container.
         annotations: OCI annotations.
@@ -358,7 +359,7 @@ class ContainerSpec:
         configs: Configs as files.
         secrets: Secrets as files.
         devices: Devices of the node.
-        healthcheck: None: the image's own, if it has one.
+        healthcheck: The health check. None: the image's own, if it has one.
         post_start: Commands after start, in order.
         pre_stop: Commands before stop, in order.
         logging: Log driver.

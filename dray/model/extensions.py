@@ -298,7 +298,7 @@ class ServiceExtensions:
     """`x-dray:` of one service.
 
     Attributes:
-        singleton: At most one copy at any time, whatever fails.
+        singleton: The service runs at most one copy at any time, whatever fails.
         priority: Higher preempts lower when capacity is short, -1000 to 1000.
         preempt: Whether the service may preempt tasks of lower priority.
         policy: How the service is packed.
@@ -324,13 +324,16 @@ class ServiceExtensions:
             most this many seconds of writes are lost, up to 7 days; 0: never. With a duration,
             `volume_loss` is WAIT.
         prefer_same_zone: Connections go to replicas in the caller's zone while one is ready.
-        on_unhealthy: None: KEEP for a container with data, otherwise RESTART.
+        on_unhealthy: What a node does with an unhealthy container. None: KEEP for a container with
+            data, otherwise RESTART.
         has_swarm_defaults: The Docker API created it, so an absent `on_unhealthy` means
             RESTART_AT_ONCE. Not compared: `dray up` of the same file changes nothing.
-        member_set: None: the cluster recognizes sets by their programs and data.
+        member_set: Whether the replicas are members of a set. None: the cluster recognizes sets by
+            their programs and data.
         skips_port_check: A task without a health check serves as soon as it starts.
         has_explicit_wait: The file says `volume_loss: wait`, so no default applies.
-        on_restart: None: KEEP, or REPLACE with `has_swarm_defaults`.
+        on_restart: Which container a replica gets when it starts again on its node. None: KEEP, or
+            REPLACE with `has_swarm_defaults`.
     """
 
     singleton: bool = False

@@ -59,7 +59,7 @@ class Fact:
     """A value that a node publishes about itself.
 
     Attributes:
-        key: Whose, and about what.
+        key: The fact's publisher and subject.
         version: Which of two is newer.
         value: Packed bytes; None is a tombstone: the fact is gone.
     """

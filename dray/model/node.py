@@ -92,7 +92,7 @@ class Fault:
 
     Attributes:
         kind: What is wrong.
-        since_unix_s: Since when, by the node's clock.
+        since_unix_s: When the fault began, by the node's clock.
         message: For display.
         unpublished: The services, as PROJECT/SERVICE, whose ports it keeps from being published.
         is_only_unpublished: The fault is about nothing but those ports.
@@ -233,7 +233,7 @@ class NodeRecord:
 
     Attributes:
         node_id: The node's id.
-        cluster_id: Whose node it is.
+        cluster_id: The id of the cluster that the node belongs to.
         name: The node's name.
         subnet: The node's share of the cluster's range, CIDR.
         subnet6: Always empty: its IPv6 share follows from `subnet`.

@@ -70,7 +70,7 @@ class NetworkSpec:
         driver_opts: Options of the driver.
         ipam_driver: As the file says it; empty: dray's own.
         ipam_pools: Ranges that the file names.
-        enable_ipv4: None: yes.
+        enable_ipv4: Whether the network has IPv4. None: yes.
         enable_ipv6: The network's containers get IPv6 addresses, if the cluster has IPv6; None: no.
         labels: Labels of the network.
         shared_with: Patterns of the other projects that may use it.
@@ -266,11 +266,11 @@ class ProjectSpec:
 
     Attributes:
         name: The project's name: a DNS label.
-        services: Sorted by name.
-        networks: Sorted by key.
-        volumes: Sorted by key.
-        configs: Sorted by key.
-        secrets: Sorted by key.
+        services: The services, sorted by name.
+        networks: The networks, sorted by key.
+        volumes: The volumes, sorted by key.
+        configs: The configs, sorted by key.
+        secrets: The secrets, sorted by key.
         policy: How the project's services are packed when they do not say (`x-dray: {policy: …}` at
             the top).
         gang: Place all of it or nothing (`x-dray: {gang: true}`).

@@ -38,7 +38,7 @@ class GenericResource:
 
     Attributes:
         kind: The resource's name, "ssd-slot".
-        quantity: How many: what a service asks of one replica, or what a node has. > 0.
+        quantity: The amount: what a service asks of one replica, or what a node has. > 0.
     """
 
     kind: str
@@ -53,7 +53,7 @@ class DeviceRequest:
 
     Attributes:
         driver: The driver, "nvidia"; empty: Docker chooses by capabilities.
-        count: How many; -1 means all. Ignored (0) when `device_ids` names them.
+        count: The number of devices; -1 means all. Ignored (0) when `device_ids` names them.
         device_ids: Particular devices, by the driver's ids.
         capabilities: What each must be able to do: "gpu", "compute", "tpu".
         options: Options of the driver.

@@ -331,11 +331,11 @@ class LocalPlace(enum.Enum):
     """Where the files of a path beside the Compose file are."""
 
     VOLUME = 1
-    """In a volume on one node, which may have it at the path itself."""
+    """The files are in a volume on one node, which may have it at the path itself."""
     SERVER = 2
-    """In a read-only directory of one node, with mirrors on others."""
+    """The files are in a read-only directory of one node, with mirrors on others."""
     COPY = 3
-    """In a read-only copy, on any node."""
+    """The files are in a read-only copy, on any node."""
     EMPTY = 4
     """Nowhere: it is read-only, and had no files."""
     NODE_PATH = 5
@@ -366,8 +366,8 @@ class ServiceSpec:
     Attributes:
         name: Name within the project.
         task: What makes a task.
-        mode: How many.
-        placement: Where.
+        mode: The service's mode and number of tasks.
+        placement: Where the service's tasks may run.
         update: How tasks are replaced by a newer revision.
         rollback: How tasks are replaced in a rollback.
         endpoint_mode: What the service's DNS name resolves to.
@@ -376,7 +376,8 @@ class ServiceSpec:
         labels: Labels of the service itself (`deploy.labels`).
         dray: What `x-dray` says.
         image_pin: What the tag of its image was resolved to; None: every node resolves it.
-        local_paths: Sorted by target; earlier releases stored none. They alone make no revision.
+        local_paths: The places of the service's local paths, sorted by target; earlier releases
+            stored none. They alone make no revision.
     """
 
     name: str

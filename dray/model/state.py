@@ -97,21 +97,23 @@ class TaskSpecEntry:
         depends_on: Which services come first; the node waits for those that have a task on it.
         is_job: The service's tasks run to completion: never restored from disk, never restarted
             after a success.
-        singleton: At most one copy at any time: never started from disk.
+        singleton: The service runs at most one copy at any time: never started from disk.
         client_ip_affinity: Connections of one client address through the service's virtual IP go to
             one replica.
         is_global: The service has one task on each node.
         labels: Labels of the service, if placeholders may name them.
         sleeps: Scale to zero: the node stops the first task's container while it has no
             connections, and starts it again on the next connection.
-        confinement: None: its project is not a tenant's.
+        confinement: The restrictions of a tenant's revision. None: the project is not a tenant's.
         prefer_same_zone: Callers prefer the replicas in their own zone.
-        on_unhealthy: None: KEEP for a container with data, otherwise RESTART.
+        on_unhealthy: What a node does with an unhealthy container. None: KEEP for a container with
+            data, otherwise RESTART.
         unavailable_max: Unhealthy replicas that restart at a time; None or 0: one.
         has_ingress: The cluster's proxies send it requests.
         is_attached: The task's container starts once a client has attached.
         route_ports: The container ports of its routes, ascending.
-        expected_ports: None: its ports are not checked.
+        expected_ports: The ports that the tasks are expected to listen on. None: their ports are
+            not checked.
         keeps_container: A task starts its container again, rather than a new one.
         files: The files that its revision names. `ProjectParts.contents` may have others under
             their keys.
@@ -157,7 +159,7 @@ class Assignment:
         epoch: Term of the leader that wrote it.
         mod_revision: Store revision of the write. A node refuses a lower (epoch, mod_revision) than
             it has seen.
-        tasks: Sorted by slot, then task id; at most `NodeCapacity.tasks_max`.
+        tasks: The tasks, sorted by slot, then task id; at most `NodeCapacity.tasks_max`.
         specs: What the tasks' service revisions run, each once.
         kept_task_ids: Tasks that may be assigned again, so the node keeps their stopped containers.
     """

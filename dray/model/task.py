@@ -227,7 +227,7 @@ class AttemptReport:
         interruption: Why dray or a reboot ended its last container; empty: it ended by itself.
         awaits_successor: The task's node has not begun an ordered stop, because the successor may
             be lost.
-        ports: None: it does not run, or its ports are not measured.
+        ports: The container's TCP ports. None: it does not run, or its ports are not measured.
         is_rebooted: The task's container ended in a reboot, which the engine has yet to confirm.
         has_hook_failed: The container was stopped although a `pre_stop` hook failed, as `reason`
             says.

@@ -55,7 +55,7 @@ class JoinToken:
     """The metadata of a join token. Only its holder knows the secret.
 
     Attributes:
-        token_id: Identifies it: the beginning of its certificate's digest, 16 hexadecimal digits.
+        token_id: The token's id: the beginning of its certificate's digest, 16 hexadecimal digits.
         kind: Who may join with it.
         user: The user that it logs in as; empty for node tokens.
         created_unix_s: When the token was created.
@@ -299,7 +299,7 @@ class ListUsersResponse:
 
     Attributes:
         header: The response header.
-        users: By name. At most 1,000.
+        users: The users, sorted by name; at most 1,000.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -326,7 +326,7 @@ class CheckPermissionsResponse:
 
     Attributes:
         header: The response header.
-        permissions: In the order of the request's projects.
+        permissions: The permissions, in the order of the request's projects.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -405,7 +405,7 @@ class RetireAuthoritiesResponse:
 
     Attributes:
         header: The response header.
-        authorities: As in `GetAuthorityResponse`.
+        authorities: The trusted CAs, as in `GetAuthorityResponse`.
         nodes: Names of nodes that have to join again.
         users: Names of users who have to log in again.
         tokens: Ids of tokens that are no longer valid.
@@ -425,7 +425,7 @@ class SecretsKey:
     """The metadata of an encryption key for stored secrets, without the key itself.
 
     Attributes:
-        number: Names it: the beginning of its digest.
+        number: The key's number: the beginning of its digest.
         created_unix_s: When the key was created; 0: with the cluster.
         is_sealing: The key is the current one, which encrypts new data.
     """
@@ -458,7 +458,7 @@ class RotateSecretsKeyResponse:
 
     Attributes:
         header: The response header.
-        keys: As in GetSecretsKeysResponse.
+        keys: The keys, as in `GetSecretsKeysResponse`.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -471,7 +471,7 @@ class RetireSecretsKeysResponse:
 
     Attributes:
         header: The response header.
-        keys: As in GetSecretsKeysResponse.
+        keys: The keys, as in `GetSecretsKeysResponse`.
     """
 
     header: ResponseHeader = NO_HEADER

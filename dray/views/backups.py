@@ -130,7 +130,7 @@ class ProtectedVolume:
         project: The volume's project.
         volume: The volume's key in the Compose file, the Docker name of one replica's volume, or a
             path.
-        name: Docker's name of it, or its path.
+        name: Docker's name of the volume, or its path.
         node: The node that has its data; empty: it has no data yet.
         target: The backup target.
         schedule: The schedule of the volume's backups.
@@ -165,7 +165,7 @@ class Backup:
     Attributes:
         backup_id: The id of restic's snapshot.
         unix_s: The moment that it shows.
-        volume: As `ProtectedVolume.volume`; empty: the cluster's state.
+        volume: The volume, named as in `ProtectedVolume.volume`; empty: the cluster's state.
         target: The backup target.
         node: The node that it was taken on.
         size_bytes: Size of its files. None: not known.
@@ -196,7 +196,7 @@ class SavedBackup:
         backup: The backup.
         added_bytes: Bytes that the target did not have before.
         paused_s: How long containers were paused for it.
-        warning: As `ProtectedVolume.warning`.
+        warning: Why the backup protects less than it seems to; empty: it does not.
     """
 
     backup: Backup
@@ -226,7 +226,7 @@ class SetBackupTargetResponse:
 
     Attributes:
         header: The response header.
-        progress: How far it is. Absent in a result.
+        progress: The progress of the operation. Absent in a result.
         summary: Whether the repository is new; set in the last response.
     """
 
@@ -241,7 +241,7 @@ class ListBackupTargetsResponse:
 
     Attributes:
         header: The response header.
-        targets: Sorted by name; at most 20.
+        targets: The backup targets, sorted by name; at most 20.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -265,7 +265,7 @@ class BackUpClusterResponse:
 
     Attributes:
         header: The response header.
-        progress: How far it is. Absent in a result.
+        progress: The progress of the operation. Absent in a result.
         saved: The backup. Absent until it is complete.
     """
 
@@ -280,7 +280,7 @@ class ListProtectedVolumesResponse:
 
     Attributes:
         header: The response header.
-        volumes: Sorted by project and volume.
+        volumes: The volumes, sorted by project and volume.
         unprotected: The volumes and writable host paths of services that have no backup policy, in
             the same order and with only their names and node; at most 10,000.
         lists_unprotected: `unprotected` is filled: it was asked for, and the scheduler is not
@@ -299,7 +299,7 @@ class ListBackupsResponse:
 
     Attributes:
         header: The response header.
-        backups: Oldest first; at most 1,000.
+        backups: The backups, oldest first; at most 1,000.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -312,7 +312,7 @@ class BackUpVolumeResponse:
 
     Attributes:
         header: The response header.
-        progress: How far it is. Absent in a result.
+        progress: The progress of the operation. Absent in a result.
         saved: A complete backup. Absent in a progress report.
     """
 
@@ -327,7 +327,7 @@ class RestoreVolumeResponse:
 
     Attributes:
         header: The response header.
-        progress: How far it is. Absent in a result.
+        progress: The progress of the operation. Absent in a result.
         backup: In the plan: the backup that is restored. Absent otherwise.
         node: In the plan: the node that gets it.
         previous_node: In the plan: the node that has the volume now; empty: none.
@@ -350,7 +350,7 @@ class VerifyBackupResponse:
 
     Attributes:
         header: The response header.
-        progress: How far it is. Absent in a result.
+        progress: The progress of the operation. Absent in a result.
         backup: The backup that passed. Absent until then.
         summary: One sentence on the check; set with `backup`.
     """
@@ -367,7 +367,7 @@ class CopyVolumeResponse:
 
     Attributes:
         header: The response header.
-        progress: How far it is.
+        progress: The progress of the operation.
     """
 
     header: ResponseHeader = NO_HEADER

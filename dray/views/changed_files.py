@@ -21,8 +21,8 @@ class ChangedFiles:
     """What a container has written outside its mounts, except logs, caches and temporary files.
 
     Attributes:
-        paths: At most 8, each cut to 256 printable characters. One that ends in "/" is a directory
-            with several such files.
+        paths: The changed paths, at most 8, each cut to 256 printable characters. One that ends in
+            "/" is a directory with several such files.
         count: How many files there are.
         problem: Why there may be others; empty: the whole container was read.
     """

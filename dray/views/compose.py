@@ -44,7 +44,8 @@ class ApplyComposeResponse:
         services: One entry for each service that the project has or had.
         actions: With `dry_run`: what the leader would do.
         unplaced: With `dry_run`: slots that fit on no node.
-        is_repeated: This is the stored result of an earlier call with the same `request_id`.
+        is_repeated: The response is the stored result of an earlier call with the same
+            `request_id`.
         project: The project's name.
     """
 

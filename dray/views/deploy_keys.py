@@ -62,7 +62,7 @@ class DeployKey:
     """The metadata of a deploy key. The cluster does not store the key itself.
 
     Attributes:
-        key_id: Identifies it: 16 hexadecimal digits.
+        key_id: The key's id: 16 hexadecimal digits.
         user: The user that it logs in as.
         description: What the key is for.
         oidc: If set, the key works only together with a matching OIDC token, and is no secret.

@@ -103,7 +103,8 @@ class DirectoryCommand:
         digest: The version: the SHA-256 of its manifest, in hex.
         volume: The volume, for the actions that concern one.
         path: An absolute path on the node.
-        wanted: As `DirectoryReport.missing`; empty: only the manifest is wanted.
+        wanted: The contents to send, encoded as in `DirectoryReport.missing`; empty: only the
+            manifest is wanted.
         overwrite: Paths inside the volume whose files the user wants replaced, even if dray did not
             write them; an empty one means all. `CHECK` assumes that permission. `UPDATE` only
             records it, for the files as they are now, and the next update writes them.
@@ -260,7 +261,7 @@ class SendDirectoryResponse:
 
     Attributes:
         header: The response header.
-        report: From the node that has received it.
+        report: The report of the node that has received the upload.
     """
 
     header: ResponseHeader

@@ -62,7 +62,7 @@ class ImageLookup:
         reference: The image's reference.
         image_id: Id of a local image of that repository, which is meant instead; empty: none.
         platform: "linux/arm64": a local image of another platform counts as missing. Empty: any.
-        auth: As `ImageFetch.auth`.
+        auth: The registry's credentials, as in `ImageFetch.auth`.
         held_chains: For a copy between nodes: the OCI chain ids of layers that the archive may
             omit, at most 512. An older node sends all layers.
         with_config: Return `ImageInfo.config` too.
@@ -120,7 +120,8 @@ class ImageInfo:
             applies.
         config: The image's configuration. None: it was not asked for, the node lacks the image, or
             the node is older.
-        layers: As `ImageLayers.digests`; none: they were not asked for, or the node is older.
+        layers: The digests of the image's layers, as in `ImageLayers.digests`; none: they were not
+            asked for, or the node is older.
         size_bytes: The image's size in the engine; 0: as for `layers`.
     """
 

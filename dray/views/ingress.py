@@ -92,7 +92,7 @@ class GetIngressResponse:
 
     Attributes:
         header: The response header.
-        is_enabled: There are proxies: `dray ingress enable` was run.
+        is_enabled: The cluster has ingress proxies: `dray ingress enable` was run.
         routes: By project and service, at most 10,000.
         authority: Certificate of the CA for names that are not public, PEM; empty: none was needed
             yet.

@@ -18,8 +18,8 @@ class RunOptions:
 
     Attributes:
         command: The command and its arguments.
-        entrypoint: In place of the entry point. Without a `command` the service's own has no
-            effect.
+        entrypoint: The entry point that replaces the service's. Without a `command` the service's
+            own has no effect.
         environment: Further variables as NAME=value.
         user: User that runs it.
         working_dir: Directory to run it in.
@@ -94,8 +94,8 @@ class Run:
         created_unix_s: When the run was created.
         started_unix_s: When the run's first container started; 0: none has.
         ended_unix_s: When the run's last container ended; 0: it is in progress.
-        exit_code: 0: all of it completed; else that of the first slot that failed. None: it is in
-            progress.
+        exit_code: The run's exit code: 0 if all slots completed, else that of the first slot that
+            failed. None: it is in progress.
         reason: Why the run failed, or what it waits for; may be empty.
         nodes: Names of the nodes that it ran on; ids of those that are gone. At most 100.
         by: Who asked for it; empty: unknown.

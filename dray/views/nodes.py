@@ -114,8 +114,8 @@ class Node:
     Attributes:
         record: The node's registry entry.
         condition: The leader's assessment of it; UNKNOWN without a leader.
-        condition_since_unix_s: Since when.
-        condition_reason: Why, one sentence.
+        condition_since_unix_s: When the node entered its condition.
+        condition_reason: The reason for the node's condition, one sentence.
         faults: Further problems.
         info: The description that it sent when it connected; None: unknown.
         usage: The node's resource usage; None: unknown.
@@ -200,7 +200,8 @@ class RemoveNodeResponse:
     Attributes:
         header: The response header.
         moved: Slots that are planned elsewhere.
-        is_data_checked: False: the scheduler is of an earlier release, which ignores `keep_data`.
+        is_data_checked: Whether `keep_data` was checked. False: the scheduler is of an earlier
+            release, which ignores `keep_data`.
     """
 
     header: ResponseHeader = NO_HEADER

@@ -92,10 +92,10 @@ class Problem:
         is_silenced: A silence keeps it out of alerts.
         headline: What is wrong, as a short sentence that names the subject: "shop/web keeps
             crashing".
-        cause: Why, on one line; empty: the headline says all that is known.
+        cause: The cause of the problem, on one line; empty: the headline says all that is known.
         count: How often the problem has happened, such as the number of crashes; 0: it is not
             counted.
-        change: None: nothing was deployed just before.
+        change: The deployment that came just before the problem. None: there was none.
         log_lines: The last output of what has failed, as plain text without secrets. Only
             `ExplainService` and alerts read it.
         actions: What helps, the best first; at most 3. Empty: see `next_step`.
@@ -266,7 +266,7 @@ class ListAlertTargetsResponse:
 
     Attributes:
         header: The response header.
-        targets: By name.
+        targets: The alert targets, sorted by name.
         silences: The earliest expiry first.
     """
 

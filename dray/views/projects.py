@@ -127,7 +127,7 @@ class PlannedAction:
         slot: The slot.
         from_node: Name of the node that it has; empty: none.
         to_node: Name of the node that it gets; empty: none.
-        reason: Why, one sentence.
+        reason: The reason for the action, one sentence.
     """
 
     kind: PlannedActionKind
@@ -393,7 +393,7 @@ class Rollout:
     """The replacement of tasks of one revision by those of another.
 
     Attributes:
-        state: How far.
+        state: The state of the rollout.
         from_revision: Revision that is replaced.
         to_revision: Revision that replaces it.
         updated: Slots that run the new revision and are healthy.

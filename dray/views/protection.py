@@ -60,7 +60,7 @@ class DataProtection:
     Attributes:
         project: The project of the volume or directory.
         volume: The name of the volume or directory in commands.
-        name: Docker's name of it, or its path.
+        name: Docker's name of the volume, or its path.
         node: The node with its data; empty: it has none yet.
         copies: How many nodes should hold it.
         volume_loss_max_s: The data fails over if at most this many seconds of writes are lost; 0:

@@ -123,7 +123,7 @@ class GetRebootResponse:
 
     Attributes:
         header: The response header.
-        reboot: None: there has been none.
+        reboot: The latest rolling reboot. None: there has been none.
         pending: The names of its pending nodes.
     """
 

@@ -43,10 +43,10 @@ class ReplicatedVolume:
     Attributes:
         project: The volume's project.
         volume: The volume's key in the Compose file.
-        name: Docker's name of it.
+        name: Docker's name of the volume.
         node: The node with the copy that is in use.
         copies: How many copies it should have, including that one.
-        replicas: The others.
+        replicas: The nodes that hold the other copies.
         is_failover_armed: The volume would fail over by itself if its node were lost now.
         activity: What is being done with it, apart from the regular snapshots; empty: nothing.
         problem: Why the volume is less protected than it should be; empty: it is not.
@@ -77,7 +77,7 @@ class TransferVolumeResponse:
 
     Attributes:
         header: The response header; a warning says that the old copy stays.
-        progress: None: this is the result.
+        progress: The progress of the operation. None: this response is the result.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -116,7 +116,7 @@ class ListReplicatedVolumesResponse:
 
     Attributes:
         header: The response header.
-        volumes: Sorted by project and name.
+        volumes: The volumes, sorted by project and name.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -129,7 +129,8 @@ class PromoteReplicaResponse:
 
     Attributes:
         header: The response header.
-        progress: None: this is the result; of a dry run, the plan.
+        progress: The progress of the operation. None: this response is the result; of a dry run,
+            the plan.
         volumes: The volumes, as PROJECT/KEY.
         previous_node: Name of the node that had the copy in use.
         node: Name of the node that has it now.

@@ -56,7 +56,7 @@ class ListRisksResponse:
     Attributes:
         header: The response header.
         risks: The worst first, at most 5,000.
-        is_safe: There are only assumptions and interruptions.
+        is_safe: The risks are only assumptions and interruptions.
         omitted: The number of further risks.
         age_s: The age of the prediction; 0: it is new.
         projects: The projects that depend on some node, at most 5,000; those with the most nodes
@@ -78,7 +78,7 @@ class CheckDrainResponse:
     Attributes:
         header: The response header.
         is_safe: The nodes may be switched off now.
-        is_drained: All of them are drained.
+        is_drained: All of the nodes are drained.
         waits: What must end before there is a verdict, at most 100.
         risks: What a shutdown would cause now, the worst first, at most 100.
     """

@@ -17,7 +17,7 @@ class ScalingWish:
         goal: The target value per replica.
         measured: What each replica has on average; None: unknown.
         replicas: The recommendation; None: unknown, which blocks scaling down.
-        problem: Why unknown.
+        problem: Why the recommendation is unknown.
     """
 
     target: str

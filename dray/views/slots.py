@@ -36,7 +36,7 @@ class SlotStateCount:
 
     Attributes:
         state: The state.
-        count: How many.
+        count: The number of slots.
         crash_looping: How many of these slots are in a crash loop.
         restarts: Restarts of their tasks, in all.
     """

@@ -129,7 +129,7 @@ class ConditionCount:
 
     Attributes:
         condition: The condition.
-        count: How many.
+        count: The number of nodes.
     """
 
     condition: NodeCondition
@@ -167,12 +167,13 @@ class GetStatusResponse:
 
     Attributes:
         header: The response header.
-        leader: None: there is none.
+        leader: The current leader. None: there is none.
         schedulers: The schedulers that the leader or the store knows, at most 16.
         etcd: The servers of etcd, at most 16.
         nodes: Number of nodes in each condition that occurs; all UNKNOWN without a leader.
         slots: Number of slots in each state that occurs.
-        last_round: The leader's; None: none was made yet, or there is no leader.
+        last_round: The leader's last scheduling round; None: none was made yet, or there is no
+            leader.
         orphans: Containers on all nodes that belong to no assignment.
         problems: Projects, nodes and stored records that the leader skips because it cannot process
             them, one sentence each; at most 100. Everything else continues.

@@ -142,8 +142,8 @@ class LogLine:
         task_id: The task that wrote it.
         slot: The task's slot.
         attempt: The attempt that wrote it.
-        unix_ns: When, by the node's clock, nanoseconds since 1970. Lines of one attempt never go
-            back.
+        unix_ns: When the line was written, by the node's clock, nanoseconds since 1970. Lines of
+            one attempt never go back.
         stream: The stream that the line was written to; None: not known.
         line: The line without its end, at most 64 KiB; longer ones come in parts. Any bytes, not
             always UTF-8.
@@ -269,7 +269,7 @@ class VolumeTarget:
 
     Attributes:
         node: The node, by name or id.
-        name: Docker's name of it.
+        name: Docker's name of the volume.
         project: Name of the project that it belongs to; empty: dray has not made it. Another one is
             refused.
         is_emptied: The archive replaces all that it has, once it is unpacked and verified; nodes

@@ -145,7 +145,7 @@ class ListSyncsResponse:
 
     Attributes:
         header: The response header.
-        syncs: Sorted by project; at most 100.
+        syncs: The syncs, sorted by project; at most 100.
     """
 
     header: ResponseHeader = NO_HEADER

@@ -130,7 +130,8 @@ class ComposeContainer:
         is_running: The container runs, is paused, or is being restarted.
         is_serving: The container runs, and is neither paused, being restarted nor unhealthy.
         has_completed: The container has run, and its exit code was 0.
-        restart_policy: As `docker update --restart` takes it: "always", "on-failure:3".
+        restart_policy: The container's restart policy, as `docker update --restart` takes it:
+            "always", "on-failure:3".
         listening_ports: The TCP ports on which others reach it, at most 64.
         ports: The ports that it publishes, at most 64 in a stored takeover.
         setup: What the container was created with. None: it was not asked for.
@@ -408,7 +409,7 @@ class ListComposeProjectsResponse:
 
     Attributes:
         header: The response header; its warnings name the nodes that could not be asked.
-        projects: By name and node.
+        projects: The projects, sorted by name and node.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -421,7 +422,7 @@ class ReadComposeFileResponse:
 
     Attributes:
         header: The response header.
-        file: None: nothing.
+        file: The file or directory at the path. None: there is none.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -434,7 +435,7 @@ class StartTakeoverResponse:
 
     Attributes:
         header: The response header.
-        services: By name.
+        services: What becomes of each service, sorted by name.
         differences: How the project differs from the containers. Only a dry run has them without
             accepting them.
     """

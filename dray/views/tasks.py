@@ -19,7 +19,7 @@ class JobResult:
     """How one slot of a job ended.
 
     Attributes:
-        exit_code: 0: it completed.
+        exit_code: The slot's exit code; 0: it completed.
         task_id: The task that ran it; None: unknown.
         attempt: The number of that task's last container; 0: unknown.
         node_id: The node that ran it; None: unknown.
@@ -44,7 +44,7 @@ class Task:
         state: The slot's state.
         task_id: The slot's task; None: it has none yet, and the fields about a task are empty too.
         node_id: The task's node.
-        node_name: Name of that node.
+        node_name: Name of the task's node.
         service_revision: The task's revision of the service.
         epoch: Term of the leader that placed it.
         image: The image, as the file names it.

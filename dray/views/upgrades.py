@@ -143,7 +143,7 @@ class NodeUpgrade:
 
     Attributes:
         name: The node's name.
-        state: How far it is.
+        state: How far the node is in the upgrade.
         version: The version of its daemon; empty: unknown.
         architecture: The node's architecture; empty: unknown.
         address: The node's advertised address; empty: unknown.
@@ -192,7 +192,7 @@ class GetUpgradeResponse:
 
     Attributes:
         header: The response header.
-        upgrade: None: there has been none.
+        upgrade: The latest upgrade. None: there has been none.
         nodes: All nodes, by name.
     """
 

@@ -75,7 +75,7 @@ class WatchResponse:
             resume after. Sent at least every 10 s.
         is_reset: Discard all previous state: everything is sent again.
         is_complete: The initial state has been sent in full; changes follow.
-        changes: In their order, at most 1,000.
+        changes: The changes in their order, at most 1,000.
     """
 
     header: ResponseHeader = NO_HEADER

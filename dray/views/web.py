@@ -60,7 +60,7 @@ class WebSession:
     """A browser's login to the dashboard.
 
     Attributes:
-        session_id: Identifies it in the audit log.
+        session_id: The id of the session in the audit log.
         user: The user that it acts as.
         login: How the browser logged in: "link from ann", or the account at the provider.
         created_unix_s: When the session began.
@@ -112,9 +112,10 @@ class GetWebResponse:
         header: The response header.
         host: The dashboard's host name; empty: it is disabled.
         session_ttl_s: How long new sessions last.
-        provider: None: there is none.
-        mappings: In the order in which they were added.
-        nodes: By name; empty without a leader.
+        provider: The OpenID Connect provider. None: there is none.
+        mappings: The mappings of accounts and groups to users, in the order in which they were
+            added.
+        nodes: The nodes with an ingress proxy, sorted by name; empty without a leader.
         sessions: The newest 1,000 sessions.
         certificate_problem: Why the dashboard's host name has no certificate; empty: it has one.
     """

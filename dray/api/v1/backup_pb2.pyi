@@ -256,7 +256,7 @@ class ProtectedVolume(_message.Message):
     volume: _builtins.str
     """The volume's key in the Compose file, the Docker name of one replica's volume, or a path."""
     name: _builtins.str
-    """Docker's name of it, or its path."""
+    """Docker's name of the volume, or its path."""
     node: _builtins.str
     """The node that has its data; empty: it has no data yet."""
     target: _builtins.str
@@ -334,7 +334,7 @@ class Backup(_message.Message):
     unix_s: _builtins.float
     """The moment that it shows."""
     volume: _builtins.str
-    """As `ProtectedVolume.volume`; empty: the cluster's state."""
+    """The volume, named as in `ProtectedVolume.volume`; empty: the cluster's state."""
     target: _builtins.str
     """The backup target."""
     node: _builtins.str
@@ -390,7 +390,7 @@ class SavedBackup(_message.Message):
     paused_s: _builtins.float
     """How long containers were paused for it."""
     warning: _builtins.str
-    """As `ProtectedVolume.warning`."""
+    """Why the backup protects less than it seems to; empty: it does not."""
     @_builtins.property
     def backup(self) -> Global___Backup:
         """The backup."""
@@ -949,7 +949,7 @@ class BackupReport(_message.Message):
     """One sentence on the result of a setup or a verification."""
     @_builtins.property
     def progress(self) -> Global___TransferProgress:
-        """How far it is; sent every second."""
+        """The progress of the operation; sent every second."""
 
     @_builtins.property
     def snapshots(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredSnapshot]:
@@ -1014,7 +1014,7 @@ class TunnelData(_message.Message):
     connection: _builtins.int
     """Number of the connection, from 1. restic's side opens it by using a new one."""
     data: _builtins.bytes
-    """At most 64 KiB."""
+    """The bytes, at most 64 KiB."""
     is_end: _builtins.bool
     """The sender has closed the connection."""
     waiting_name: _builtins.str
@@ -1045,7 +1045,7 @@ class TunnelConnection(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """As in `TunnelData.waiting_name`."""
+    """The connection's name, as in `TunnelData.waiting_name`."""
     def __init__(
         self,
         *,

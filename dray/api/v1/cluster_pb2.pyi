@@ -732,7 +732,7 @@ class GetStatusResponse(_message.Message):
 
     @_builtins.property
     def leader(self) -> Global___LeaderStatus:
-        """Absent: there is none."""
+        """The current leader. Absent: there is none."""
 
     @_builtins.property
     def schedulers(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchedulerStatus]:
@@ -752,7 +752,7 @@ class GetStatusResponse(_message.Message):
 
     @_builtins.property
     def last_round(self) -> Global___RoundStatus:
-        """The leader's; absent: none was made yet, or there is no leader."""
+        """The leader's last scheduling round; absent: none was made yet, or there is no leader."""
 
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -956,7 +956,7 @@ class ConditionCount(_message.Message):
     condition: _state_pb2.NodeCondition.ValueType
     """The condition."""
     count: _builtins.int
-    """How many."""
+    """The number of nodes."""
     def __init__(
         self,
         *,
@@ -986,7 +986,7 @@ class SlotStateCount(_message.Message):
     state: Global___SlotState.ValueType
     """The state."""
     count: _builtins.int
-    """How many."""
+    """The number of slots."""
     crash_looping: _builtins.int
     """How many of these slots are in a crash loop."""
     restarts: _builtins.int
@@ -1586,7 +1586,7 @@ class ApplyComposeResponse(_message.Message):
     revision: _builtins.int
     """The project's revision afterwards."""
     is_repeated: _builtins.bool
-    """This is the stored result of an earlier call with the same `request_id`."""
+    """The response is the stored result of an earlier call with the same `request_id`."""
     project: _builtins.str
     """The project's name."""
     @_builtins.property
@@ -1638,8 +1638,8 @@ class ApplyLargeProjectRequest(_message.Message):
 
     @_builtins.property
     def more(self) -> _spec_pb2.ProjectSpec:
-        """Then any number of these, of which the lists are added to those before: services, configs,
-        secrets and so on.
+        """A further part of the project, in any number of messages. Its lists are added to those
+        before: services, configs, secrets and so on.
         """
 
     def __init__(
@@ -1793,7 +1793,7 @@ class PlannedAction(_message.Message):
     to_node: _builtins.str
     """Name of the node that it gets; empty: none."""
     reason: _builtins.str
-    """Why, one sentence."""
+    """The reason for the action, one sentence."""
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
         """The slot."""
@@ -2122,7 +2122,7 @@ class ListProjectsRequest(_message.Message):
 
     @_builtins.property
     def page(self) -> _types_pb2.PageRequest:
-        """Which part."""
+        """The page to return."""
 
     def __init__(
         self,
@@ -2592,7 +2592,7 @@ class Rollout(_message.Message):
     CANARY_FIELD_NUMBER: _builtins.int
     STOP_FIRST_REASON_FIELD_NUMBER: _builtins.int
     state: Global___RolloutState.ValueType
-    """How far."""
+    """The state of the rollout."""
     from_revision: _builtins.int
     """Revision that is replaced."""
     to_revision: _builtins.int
@@ -2708,7 +2708,7 @@ class ListServicesRequest(_message.Message):
 
     @_builtins.property
     def page(self) -> _types_pb2.PageRequest:
-        """Which part."""
+        """The page to return."""
 
     def __init__(
         self,
@@ -2984,7 +2984,9 @@ class RunServiceRequest(_message.Message):
     service: _builtins.str
     """The job or service."""
     resolves_directories: _builtins.bool
-    """As in `ApplyProjectRequest`, for `options.spec`. An older scheduler ignores it."""
+    """The caller has turned the local directories of `options.spec` into volumes, as in
+    `ApplyProjectRequest`. An older scheduler ignores it.
+    """
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -3061,7 +3063,9 @@ class RunOptions(_message.Message):
 
     @_builtins.property
     def entrypoint(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """In place of the entry point. Without a `command` the service's own has no effect."""
+        """The entry point that replaces the service's. Without a `command` the service's own has no
+        effect.
+        """
 
     @_builtins.property
     def environment(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -3223,7 +3227,7 @@ class ListJobsRequest(_message.Message):
 
     @_builtins.property
     def page(self) -> _types_pb2.PageRequest:
-        """Which part."""
+        """The page to return."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -3363,7 +3367,9 @@ class Run(_message.Message):
     ended_unix_s: _builtins.float
     """When the run's last container ended; 0: it is in progress."""
     exit_code: _builtins.int
-    """0: all of it completed; else that of the first slot that failed. Absent: it is in progress."""
+    """The run's exit code: 0 if all slots completed, else that of the first slot that failed. Absent:
+    it is in progress.
+    """
     reason: _builtins.str
     """Why the run failed, or what it waits for; may be empty."""
     by: _builtins.str
@@ -3808,7 +3814,7 @@ class ListSyncsRequest(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Only this project's; empty: all."""
+    """Only this project's sync; empty: all."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -3841,7 +3847,7 @@ class ListSyncsResponse(_message.Message):
 
     @_builtins.property
     def syncs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Sync]:
-        """Sorted by project; at most 100."""
+        """The syncs, sorted by project; at most 100."""
 
     def __init__(
         self,
@@ -3870,7 +3876,7 @@ class PauseSyncRequest(_message.Message):
     project: _builtins.str
     """The sync's project."""
     is_paused: _builtins.bool
-    """False: resume it."""
+    """Whether the sync is paused; false resumes it."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -4069,7 +4075,7 @@ class ListRevisionsRequest(_message.Message):
 
     @_builtins.property
     def page(self) -> _types_pb2.PageRequest:
-        """Which part."""
+        """The page to return."""
 
     def __init__(
         self,
@@ -4559,7 +4565,7 @@ class ExplainServiceResponse(_message.Message):
 
     @_builtins.property
     def diagnosis(self) -> Global___Diagnosis:
-        """Absent: the scheduler is older."""
+        """The diagnosis of the service. Absent: the scheduler is older."""
 
     def __init__(
         self,
@@ -4650,7 +4656,7 @@ class ScalingWish(_message.Message):
     replicas: _builtins.int
     """The recommendation; absent: unknown, which blocks scaling down."""
     problem: _builtins.str
-    """Why unknown."""
+    """Why the recommendation is unknown."""
     def __init__(
         self,
         *,
@@ -4946,7 +4952,7 @@ class Task(_message.Message):
     node_id: _builtins.bytes
     """The task's node."""
     node_name: _builtins.str
-    """Name of that node."""
+    """Name of the task's node."""
     service_revision: _builtins.int
     """The task's revision of the service."""
     image: _builtins.str
@@ -5058,7 +5064,7 @@ class JobResult(_message.Message):
     STARTED_UNIX_S_FIELD_NUMBER: _builtins.int
     ENDED_UNIX_S_FIELD_NUMBER: _builtins.int
     exit_code: _builtins.int
-    """0: it completed."""
+    """The slot's exit code; 0: it completed."""
     task_id: _builtins.bytes
     """The task that ran it; empty: unknown."""
     attempt: _builtins.int
@@ -5104,11 +5110,11 @@ class ListTasksRequest(_message.Message):
     project: _builtins.str
     """Only the tasks of this project; empty: of all projects."""
     node: _builtins.str
-    """On this node, by name or id; empty: on all."""
+    """Only the tasks on this node, by name or id; empty: on all."""
     with_ended: _builtins.bool
-    """With those that have ended and are still known."""
+    """Include the tasks that have ended and are still known."""
     with_usage: _builtins.bool
-    """With what they use."""
+    """Include the resource usage of the tasks."""
     with_history: _builtins.bool
     """With replaced tasks and earlier containers, as far as the leader has seen them in its term."""
     @_builtins.property
@@ -5117,7 +5123,7 @@ class ListTasksRequest(_message.Message):
 
     @_builtins.property
     def page(self) -> _types_pb2.PageRequest:
-        """Which part."""
+        """The page to return."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -5283,9 +5289,9 @@ class Node(_message.Message):
     condition: _state_pb2.NodeCondition.ValueType
     """The leader's assessment of it; UNKNOWN without a leader."""
     condition_since_unix_s: _builtins.float
-    """Since when."""
+    """When the node entered its condition."""
     condition_reason: _builtins.str
-    """Why, one sentence."""
+    """The reason for the node's condition, one sentence."""
     tasks: _builtins.int
     """Number of its tasks."""
     revision: _builtins.int
@@ -5356,7 +5362,7 @@ class ListNodesRequest(_message.Message):
 
     @_builtins.property
     def page(self) -> _types_pb2.PageRequest:
-        """Which part."""
+        """The page to return."""
 
     def __init__(
         self,
@@ -5564,7 +5570,9 @@ class RemoveNodeResponse(_message.Message):
     MOVED_FIELD_NUMBER: _builtins.int
     IS_DATA_CHECKED_FIELD_NUMBER: _builtins.int
     is_data_checked: _builtins.bool
-    """False: the scheduler is of an earlier release, which ignores `keep_data`."""
+    """Whether `keep_data` was checked. False: the scheduler is of an earlier release, which ignores
+    `keep_data`.
+    """
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -5599,7 +5607,7 @@ class RemoveOrphansRequest(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     TASK_IDS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
-    """On this node, by name or id; empty: on all."""
+    """Only the orphans on this node, by name or id; empty: on all."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -6158,22 +6166,22 @@ class ListEventsRequest(_message.Message):
     LEVEL_MIN_FIELD_NUMBER: _builtins.int
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """About this project and what belongs to it; empty: about all."""
+    """Only events about this project and what belongs to it; empty: about all."""
     service: _builtins.str
-    """About this service of the project; empty: about all."""
+    """Only events about this service of the project; empty: about all."""
     node: _builtins.str
-    """About this node, by name or id; empty: about all."""
+    """Only events about this node, by name or id; empty: about all."""
     level_min: _state_pb2.EventLevel.ValueType
     """At least this grave. Absent: INFO."""
     since_unix_s: _builtins.float
-    """At or after this time. Absent: no bound."""
+    """Only events at or after this time. Absent: no bound."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
 
     @_builtins.property
     def page(self) -> _types_pb2.PageRequest:
-        """Which part."""
+        """The page to return."""
 
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_state_pb2.EventKind.ValueType]:
@@ -6313,7 +6321,7 @@ class WatchResponse(_message.Message):
 
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ObjectChange]:
-        """In their order, at most 1,000."""
+        """The changes in their order, at most 1,000."""
 
     def __init__(
         self,
@@ -6470,7 +6478,7 @@ class StreamLogsRequest(_message.Message):
 
     @_builtins.property
     def query(self) -> _stream_pb2.LogQuery:
-        """Which."""
+        """The log lines to return."""
 
     def __init__(
         self,
@@ -6547,7 +6555,7 @@ class ExecRequest(_message.Message):
 
     @_builtins.property
     def input(self) -> _stream_pb2.ExecInput:
-        """Then any number of these."""
+        """Input for the command, in any number of messages after `open`."""
 
     def __init__(
         self,
@@ -6835,7 +6843,7 @@ class CopyFromTaskRequest(_message.Message):
 
     @_builtins.property
     def options(self) -> _stream_pb2.CopyOptions:
-        """From where."""
+        """The container or volume, and the path to copy from."""
 
     def __init__(
         self,
@@ -7501,7 +7509,7 @@ class ListStorageRequest(_message.Message):
 
     @_builtins.property
     def query(self) -> _node_pb2.StorageQuery:
-        """What."""
+        """The options of the listing."""
 
     def __init__(
         self,
@@ -7726,7 +7734,7 @@ class RemoveStorageRequest(_message.Message):
 
     @_builtins.property
     def removal(self) -> _node_pb2.StorageRemoval:
-        """What."""
+        """The images, volumes and build cache to remove."""
 
     def __init__(
         self,
@@ -8029,7 +8037,7 @@ class LocateDirectoriesRequest(_message.Message):
 
     @_builtins.property
     def claims(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryClaim]:
-        """At most 1,000."""
+        """The directories to locate, at most 1,000."""
 
     @_builtins.property
     def server_directories(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.ServerDirectory]:
@@ -8192,7 +8200,7 @@ class SendDirectoryResponse(_message.Message):
 
     @_builtins.property
     def report(self) -> _directories_pb2.DirectoryReport:
-        """From the node that has received it."""
+        """The report of the node that has received the upload."""
 
     def __init__(
         self,
@@ -8331,7 +8339,7 @@ class ListComposeProjectsResponse(_message.Message):
 
     @_builtins.property
     def projects(self) -> _containers.RepeatedCompositeFieldContainer[_takeover_pb2.ComposeProject]:
-        """By name and node."""
+        """The projects, sorted by name and node."""
 
     def __init__(
         self,
@@ -8401,7 +8409,7 @@ class ReadComposeFileResponse(_message.Message):
 
     @_builtins.property
     def file(self) -> _takeover_pb2.HostFile:
-        """Absent: nothing."""
+        """The file or directory at the path. Absent: there is none."""
 
     def __init__(
         self,
@@ -8456,7 +8464,7 @@ class StartTakeoverRequest(_message.Message):
 
     @_builtins.property
     def registry_credentials(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegistryCredential]:
-        """As in `ApplyProjectRequest`."""
+        """Credentials for the registries of the project's images, as in `ApplyProjectRequest`."""
 
     @_builtins.property
     def source(self) -> _spec_pb2.ProjectSource:
@@ -8508,7 +8516,7 @@ class StartTakeoverResponse(_message.Message):
 
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[_takeover_pb2.ServiceTakeover]:
-        """By name."""
+        """What becomes of each service, sorted by name."""
 
     @_builtins.property
     def differences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -8727,7 +8735,7 @@ class DeployKey(_message.Message):
     CREATED_BY_FIELD_NUMBER: _builtins.int
     USED_UNIX_S_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
-    """Identifies it: 16 hexadecimal digits."""
+    """The key's id: 16 hexadecimal digits."""
     user: _builtins.str
     """The user that it logs in as."""
     description: _builtins.str
@@ -9106,7 +9114,7 @@ class WebSession(_message.Message):
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     EXPIRES_UNIX_S_FIELD_NUMBER: _builtins.int
     session_id: _builtins.str
-    """Identifies it in the audit log."""
+    """The id of the session in the audit log."""
     user: _builtins.str
     """The user that it acts as."""
     login: _builtins.str
@@ -9301,15 +9309,15 @@ class GetWebResponse(_message.Message):
 
     @_builtins.property
     def provider(self) -> Global___WebProvider:
-        """Absent: there is none."""
+        """The OpenID Connect provider. Absent: there is none."""
 
     @_builtins.property
     def mappings(self) -> _containers.RepeatedCompositeFieldContainer[Global___WebMapping]:
-        """In the order in which they were added."""
+        """The mappings of accounts and groups to users, in the order in which they were added."""
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___WebNode]:
-        """By name; empty without a leader."""
+        """The nodes with an ingress proxy, sorted by name; empty without a leader."""
 
     @_builtins.property
     def sessions(self) -> _containers.RepeatedCompositeFieldContainer[Global___WebSession]:
@@ -9494,7 +9502,7 @@ class CreateWebSessionRequest(_message.Message):
     state: _builtins.str
     """The state that the provider has returned with it."""
     browser_secret: _builtins.str
-    """As in `StartWebLoginRequest`."""
+    """The browser's secret, as in `StartWebLoginRequest`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -9687,7 +9695,7 @@ class JoinToken(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     IS_FOR_MIGRATION_FIELD_NUMBER: _builtins.int
     token_id: _builtins.str
-    """Identifies it: the beginning of its certificate's digest, 16 hexadecimal digits."""
+    """The token's id: the beginning of its certificate's digest, 16 hexadecimal digits."""
     kind: Global___TokenKind.ValueType
     """Who may join with it."""
     user: _builtins.str
@@ -9898,7 +9906,7 @@ class RenewCertificateRequest(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     CERTIFICATE_REQUEST_FIELD_NUMBER: _builtins.int
     certificate_request: _builtins.bytes
-    """As in JoinRequest."""
+    """The PKCS #10 certificate request, as in `JoinRequest`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -10422,7 +10430,7 @@ class ListUsersResponse(_message.Message):
 
     @_builtins.property
     def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___User]:
-        """By name. At most 1,000."""
+        """The users, sorted by name; at most 1,000."""
 
     def __init__(
         self,
@@ -10457,7 +10465,7 @@ class CheckPermissionsRequest(_message.Message):
 
     @_builtins.property
     def projects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """At most 256. An empty name stands for calls that name no project."""
+        """Names of projects, at most 256. An empty name stands for calls that name no project."""
 
     def __init__(
         self,
@@ -10516,7 +10524,7 @@ class CheckPermissionsResponse(_message.Message):
 
     @_builtins.property
     def permissions(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProjectPermissions]:
-        """In the order of the request's projects."""
+        """The permissions, in the order of the request's projects."""
 
     def __init__(
         self,
@@ -10822,7 +10830,7 @@ class RetireAuthoritiesResponse(_message.Message):
 
     @_builtins.property
     def authorities(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterAuthority]:
-        """As in `GetAuthorityResponse`."""
+        """The trusted CAs, as in `GetAuthorityResponse`."""
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -10870,7 +10878,7 @@ class SecretsKey(_message.Message):
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     IS_SEALING_FIELD_NUMBER: _builtins.int
     number: _builtins.int
-    """Names it: the beginning of its digest."""
+    """The key's number: the beginning of its digest."""
     created_unix_s: _builtins.float
     """When the key was created; 0: with the cluster."""
     is_sealing: _builtins.bool
@@ -10998,7 +11006,7 @@ class RotateSecretsKeyResponse(_message.Message):
 
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___SecretsKey]:
-        """As in GetSecretsKeysResponse."""
+        """The keys, as in `GetSecretsKeysResponse`."""
 
     def __init__(
         self,
@@ -11058,7 +11066,7 @@ class RetireSecretsKeysResponse(_message.Message):
 
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___SecretsKey]:
-        """As in GetSecretsKeysResponse."""
+        """The keys, as in `GetSecretsKeysResponse`."""
 
     def __init__(
         self,
@@ -11117,7 +11125,7 @@ class GetIngressResponse(_message.Message):
     HEALTH_PORT_FIELD_NUMBER: _builtins.int
     FLOATING_ADDRESSES_FIELD_NUMBER: _builtins.int
     is_enabled: _builtins.bool
-    """There are proxies: `dray ingress enable` was run."""
+    """The cluster has ingress proxies: `dray ingress enable` was run."""
     authority: _builtins.bytes
     """Certificate of the CA for names that are not public, PEM; empty: none was needed yet."""
     health_port: _builtins.int
@@ -11510,7 +11518,7 @@ class SetBackupTargetResponse(_message.Message):
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
-        """How far it is. Absent in a result."""
+        """The progress of the operation. Absent in a result."""
 
     def __init__(
         self,
@@ -11565,7 +11573,7 @@ class ListBackupTargetsResponse(_message.Message):
 
     @_builtins.property
     def targets(self) -> _containers.RepeatedCompositeFieldContainer[_backup_pb2.BackupTarget]:
-        """Sorted by name; at most 20."""
+        """The backup targets, sorted by name; at most 20."""
 
     def __init__(
         self,
@@ -11686,7 +11694,7 @@ class BackUpClusterResponse(_message.Message):
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
-        """How far it is. Absent in a result."""
+        """The progress of the operation. Absent in a result."""
 
     @_builtins.property
     def saved(self) -> _backup_pb2.SavedBackup:
@@ -11717,7 +11725,7 @@ class ListProtectedVolumesRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     WITH_UNPROTECTED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """Only this project's; empty: all."""
+    """Only this project's volumes; empty: all."""
     with_unprotected: _builtins.bool
     """Also list the data that has no backup policy."""
     @_builtins.property
@@ -11757,7 +11765,7 @@ class ListProtectedVolumesResponse(_message.Message):
 
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[_backup_pb2.ProtectedVolume]:
-        """Sorted by project and volume."""
+        """The volumes, sorted by project and volume."""
 
     @_builtins.property
     def unprotected(self) -> _containers.RepeatedCompositeFieldContainer[_backup_pb2.ProtectedVolume]:
@@ -11794,7 +11802,7 @@ class ListBackupsRequest(_message.Message):
     project: _builtins.str
     """The project, which need not exist any more."""
     volume: _builtins.str
-    """As `ProtectedVolume.volume`; empty: all of the project."""
+    """The volume, named as in `ProtectedVolume.volume`; empty: all of the project."""
     target: _builtins.str
     """The backup target; empty: that of the volume's policy, or the only one."""
     @_builtins.property
@@ -11831,7 +11839,7 @@ class ListBackupsResponse(_message.Message):
 
     @_builtins.property
     def backups(self) -> _containers.RepeatedCompositeFieldContainer[_backup_pb2.Backup]:
-        """Oldest first; at most 1,000."""
+        """The backups, oldest first; at most 1,000."""
 
     def __init__(
         self,
@@ -11861,7 +11869,7 @@ class BackUpVolumeRequest(_message.Message):
     project: _builtins.str
     """The project."""
     volume: _builtins.str
-    """As `ProtectedVolume.volume`."""
+    """The volume, named as in `ProtectedVolume.volume`."""
     target: _builtins.str
     """The backup target; empty: that of the volume's policy, or the only one."""
     accepts_size: _builtins.bool
@@ -11902,7 +11910,7 @@ class BackUpVolumeResponse(_message.Message):
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
-        """How far it is. Absent in a result."""
+        """The progress of the operation. Absent in a result."""
 
     @_builtins.property
     def saved(self) -> _backup_pb2.SavedBackup:
@@ -12008,7 +12016,7 @@ class RestoreVolumeResponse(_message.Message):
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
-        """How far it is. Absent in a result."""
+        """The progress of the operation. Absent in a result."""
 
     @_builtins.property
     def backup(self) -> _backup_pb2.Backup:
@@ -12050,7 +12058,7 @@ class VerifyBackupRequest(_message.Message):
     project: _builtins.str
     """The project."""
     volume: _builtins.str
-    """As `ProtectedVolume.volume`."""
+    """The volume, named as in `ProtectedVolume.volume`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -12093,7 +12101,7 @@ class VerifyBackupResponse(_message.Message):
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
-        """How far it is. Absent in a result."""
+        """The progress of the operation. Absent in a result."""
 
     @_builtins.property
     def backup(self) -> _backup_pb2.Backup:
@@ -12169,7 +12177,7 @@ class CopyVolumeResponse(_message.Message):
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
-        """How far it is.
+        """The progress of the operation.
         python: default=empty
         """
 
@@ -12242,7 +12250,7 @@ class ReplicatedVolume(_message.Message):
     volume: _builtins.str
     """The volume's key in the Compose file."""
     name: _builtins.str
-    """Docker's name of it."""
+    """Docker's name of the volume."""
     node: _builtins.str
     """The node with the copy that is in use."""
     copies: _builtins.int
@@ -12263,7 +12271,7 @@ class ReplicatedVolume(_message.Message):
     """The volume has `volume_loss`, but the cluster is too small for a failover."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Replica]:
-        """The others."""
+        """The nodes that hold the other copies."""
 
     def __init__(
         self,
@@ -12349,7 +12357,7 @@ class TransferVolumeResponse(_message.Message):
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
-        """Absent: this is the result."""
+        """The progress of the operation. Absent: this response is the result."""
 
     def __init__(
         self,
@@ -12533,7 +12541,7 @@ class ListReplicatedVolumesResponse(_message.Message):
 
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicatedVolume]:
-        """Sorted by project and name."""
+        """The volumes, sorted by project and name."""
 
     def __init__(
         self,
@@ -12627,7 +12635,7 @@ class PromoteReplicaResponse(_message.Message):
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
-        """Absent: this is the result; of a dry run, the plan."""
+        """The progress of the operation. Absent: this response is the result; of a dry run, the plan."""
 
     @_builtins.property
     def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -13392,7 +13400,7 @@ class Problem(_message.Message):
     headline: _builtins.str
     """What is wrong, as a short sentence that names the subject: "shop/web keeps crashing"."""
     cause: _builtins.str
-    """Why, on one line; empty: the headline says all that is known."""
+    """The cause of the problem, on one line; empty: the headline says all that is known."""
     count: _builtins.int
     """How often the problem has happened, such as the number of crashes; 0: it is not counted."""
     is_new: _builtins.bool
@@ -13403,7 +13411,7 @@ class Problem(_message.Message):
     """
     @_builtins.property
     def change(self) -> Global___RecentChange:
-        """Absent: nothing was deployed just before."""
+        """The deployment that came just before the problem. Absent: there was none."""
 
     @_builtins.property
     def log_lines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -13604,7 +13612,7 @@ class ListProblemsRequest(_message.Message):
     project: _builtins.str
     """Only the problems of this project; empty: all."""
     with_ended: _builtins.bool
-    """Also those that have ended lately."""
+    """Include the problems that have ended lately."""
     with_diagnosis: _builtins.bool
     """Also diagnose the present state."""
     @_builtins.property
@@ -13886,7 +13894,7 @@ class ListAlertTargetsResponse(_message.Message):
 
     @_builtins.property
     def targets(self) -> _containers.RepeatedCompositeFieldContainer[Global___AlertTarget]:
-        """By name."""
+        """The alert targets, sorted by name."""
 
     @_builtins.property
     def silences(self) -> _containers.RepeatedCompositeFieldContainer[Global___Silence]:
@@ -14284,7 +14292,7 @@ class NodeUpgrade(_message.Message):
     name: _builtins.str
     """The node's name."""
     state: Global___NodeUpgradeState.ValueType
-    """How far it is."""
+    """How far the node is in the upgrade."""
     version: _builtins.str
     """The version of its daemon; empty: unknown."""
     architecture: _builtins.str
@@ -14452,7 +14460,7 @@ class DownloadBundleResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     ARCHIVE_FIELD_NUMBER: _builtins.int
     archive: _builtins.bytes
-    """At most 1 MiB."""
+    """The bytes, at most 1 MiB."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header; absent."""
@@ -14588,7 +14596,7 @@ class GetUpgradeResponse(_message.Message):
 
     @_builtins.property
     def upgrade(self) -> Global___Upgrade:
-        """Absent: there has been none."""
+        """The latest upgrade. Absent: there has been none."""
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeUpgrade]:
@@ -14736,7 +14744,7 @@ class DataProtection(_message.Message):
     volume: _builtins.str
     """The name of the volume or directory in commands."""
     name: _builtins.str
-    """Docker's name of it, or its path."""
+    """Docker's name of the volume, or its path."""
     node: _builtins.str
     """The node with its data; empty: it has none yet."""
     copies: _builtins.int
@@ -15126,7 +15134,7 @@ class UpdateRebootRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     STOP_FIELD_NUMBER: _builtins.int
     stop: _builtins.bool
-    """True: stop it. False: resume it."""
+    """Whether to stop the reboot; false resumes it."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -15223,7 +15231,7 @@ class GetRebootResponse(_message.Message):
 
     @_builtins.property
     def reboot(self) -> Global___Reboot:
-        """Absent: there has been none."""
+        """The latest rolling reboot. Absent: there has been none."""
 
     @_builtins.property
     def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -15346,7 +15354,7 @@ class ListRisksResponse(_message.Message):
     AGE_S_FIELD_NUMBER: _builtins.int
     PROJECTS_FIELD_NUMBER: _builtins.int
     is_safe: _builtins.bool
-    """There are only assumptions and interruptions."""
+    """The risks are only assumptions and interruptions."""
     omitted: _builtins.int
     """The number of further risks."""
     age_s: _builtins.float
@@ -15457,7 +15465,7 @@ class CheckDrainResponse(_message.Message):
     is_safe: _builtins.bool
     """The nodes may be switched off now."""
     is_drained: _builtins.bool
-    """All of them are drained."""
+    """All of the nodes are drained."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""

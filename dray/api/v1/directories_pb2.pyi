@@ -152,7 +152,9 @@ class DirectoryCommand(_message.Message):
     path: _builtins.str
     """An absolute path on the node."""
     wanted: _builtins.bytes
-    """As `DirectoryReport.missing`; empty: only the manifest is wanted."""
+    """The contents to send, encoded as in `DirectoryReport.missing`; empty: only the manifest is
+    wanted.
+    """
     @_builtins.property
     def volume(self) -> _spec_pb2.VolumeSpec:
         """The volume, for the actions that concern one."""

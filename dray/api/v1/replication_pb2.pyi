@@ -177,7 +177,7 @@ class HeldLeases(_message.Message):
     """Docker's name of the volume."""
     @_builtins.property
     def leases(self) -> _containers.RepeatedCompositeFieldContainer[Global___WriteLease]:
-        """Oldest first. The node enforces the newest that it has ever acquired."""
+        """The leases, oldest first. The node enforces the newest that it has ever acquired."""
 
     def __init__(
         self,
@@ -321,7 +321,7 @@ class ReplicaVolume(_message.Message):
     project: _builtins.str
     """The volume's project."""
     lineage: _builtins.str
-    """Identifies its current copy; it changes whenever another copy takes over."""
+    """Identifies the volume's current copy; it changes whenever another copy takes over."""
     @_builtins.property
     def spec(self) -> _spec_pb2.VolumeSpec:
         """The volume's name, key and labels."""
@@ -430,7 +430,7 @@ class StandingGrant(_message.Message):
     IS_CONTINUOUS_FIELD_NUMBER: _builtins.int
     FILE_VOLUMES_FIELD_NUMBER: _builtins.int
     interval_s: _builtins.float
-    """Between two snapshots."""
+    """Time between two snapshots, seconds."""
     snapshot_prefix: _builtins.str
     """Begins the ids of all snapshots for this holder."""
     is_continuous: _builtins.bool
@@ -546,7 +546,7 @@ class PoolVolume(_message.Message):
     """The pool has a writable copy, which containers mount as a Docker volume."""
     @_builtins.property
     def snapshots(self) -> _containers.RepeatedCompositeFieldContainer[Global___PoolSnapshot]:
-        """Oldest first."""
+        """The volume's snapshots, oldest first."""
 
     def __init__(
         self,

@@ -390,7 +390,7 @@ class _RevisionOutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Revis
     REVISION_OUTCOME_UNSPECIFIED: _RevisionOutcome.ValueType  # 0
     """Absent: the same as unknown."""
     REVISION_OUTCOME_UNKNOWN: _RevisionOutcome.ValueType  # 1
-    """Not known."""
+    """The outcome is not known."""
     REVISION_OUTCOME_SERVED: _RevisionOutcome.ValueType  # 2
     """The revision was rolled out, and its tasks ran."""
     REVISION_OUTCOME_FAILED: _RevisionOutcome.ValueType  # 3
@@ -404,7 +404,7 @@ class RevisionOutcome(_RevisionOutcome, metaclass=_RevisionOutcomeEnumTypeWrappe
 REVISION_OUTCOME_UNSPECIFIED: RevisionOutcome.ValueType  # 0
 """Absent: the same as unknown."""
 REVISION_OUTCOME_UNKNOWN: RevisionOutcome.ValueType  # 1
-"""Not known."""
+"""The outcome is not known."""
 REVISION_OUTCOME_SERVED: RevisionOutcome.ValueType  # 2
 """The revision was rolled out, and its tasks ran."""
 REVISION_OUTCOME_FAILED: RevisionOutcome.ValueType  # 3
@@ -613,7 +613,7 @@ class AttemptReport(_message.Message):
     attempt: _builtins.int
     """Number of the container run, from 1."""
     state: Global___AttemptState.ValueType
-    """How far it has come. Refused when absent."""
+    """How far the attempt has come. Refused when absent."""
     health: Global___Health.ValueType
     """What the container's health check says. Absent: NONE."""
     container_id: _builtins.str
@@ -994,7 +994,7 @@ class TaskSpecEntry(_message.Message):
     is_job: _builtins.bool
     """The service's tasks end by themselves: never started from disk, never after a success."""
     singleton: _builtins.bool
-    """At most one copy at any time: never started from disk."""
+    """The service runs at most one copy at any time: never started from disk."""
     client_ip_affinity: _builtins.bool
     """Connections of one client address through the service's own address go to one replica."""
     is_global: _builtins.bool
@@ -1006,7 +1006,9 @@ class TaskSpecEntry(_message.Message):
     prefer_same_zone: _builtins.bool
     """Callers prefer the replicas in their own zone."""
     on_unhealthy: _spec_pb2.UnhealthyAction.ValueType
-    """Absent: KEEP for a container with data, otherwise RESTART."""
+    """What a node does with an unhealthy container. Absent: KEEP for a container with data, otherwise
+    RESTART.
+    """
     unavailable_max: _builtins.int
     """Unhealthy replicas that restart at a time. Absent or 0: one."""
     has_ingress: _builtins.bool
@@ -1184,9 +1186,9 @@ class Assignment(_message.Message):
     SPECS_FIELD_NUMBER: _builtins.int
     KEPT_TASK_IDS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
-    """Whose it is."""
+    """The id of the cluster that the assignment belongs to."""
     node_id: _builtins.bytes
-    """Whose share it is."""
+    """The id of the node that the assignment is for."""
     mod_revision: _builtins.int
     """Store revision of the write. A node refuses a lower (epoch, mod_revision) than it has seen."""
     @_builtins.property
@@ -1195,7 +1197,7 @@ class Assignment(_message.Message):
 
     @_builtins.property
     def tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskAssignment]:
-        """Sorted by slot, then task id; at most `NodeCapacity.tasks_max`."""
+        """The tasks, sorted by slot, then task id; at most `NodeCapacity.tasks_max`."""
 
     @_builtins.property
     def specs(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskSpecEntry]:
@@ -1583,7 +1585,7 @@ class Fault(_message.Message):
     kind: Global___FaultKind.ValueType
     """What is wrong. Refused when absent."""
     since_unix_s: _builtins.float
-    """Since when, by the node's wall clock, seconds."""
+    """When the fault began, by the node's wall clock, seconds."""
     message: _builtins.str
     """A sentence for people with the next step."""
     is_only_unpublished: _builtins.bool
@@ -1832,7 +1834,7 @@ class NodeRecord(_message.Message):
     node_id: _builtins.bytes
     """The node's id."""
     cluster_id: _builtins.bytes
-    """Whose node it is."""
+    """The id of the cluster that the node belongs to."""
     name: _builtins.str
     """The node's name."""
     subnet: _builtins.str
@@ -2605,11 +2607,11 @@ class Event(_message.Message):
     sequence: _builtins.int
     """Number within the cluster; only grows."""
     unix_s: _builtins.float
-    """When."""
+    """When the event happened."""
     kind: Global___EventKind.ValueType
     """What the event is about. Refused when absent."""
     level: Global___EventLevel.ValueType
-    """How grave. Refused when absent."""
+    """The event's severity. Refused when absent."""
     subject: _builtins.str
     """The object's name as people write it: "shop/web.2", "node n3"."""
     message: _builtins.str

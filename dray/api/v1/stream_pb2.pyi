@@ -271,7 +271,9 @@ class LogLine(_message.Message):
     attempt: _builtins.int
     """The attempt that wrote it."""
     unix_ns: _builtins.int
-    """When, by the node's clock, nanoseconds since 1970. Lines of one attempt never go back."""
+    """When the line was written, by the node's clock, nanoseconds since 1970. Lines of one attempt
+    never go back.
+    """
     stream: Global___LogStream.ValueType
     """The stream that the line was written to; absent: not known."""
     line: _builtins.bytes
@@ -600,7 +602,7 @@ class VolumeTarget(_message.Message):
     node: _builtins.str
     """The node, by name or id."""
     name: _builtins.str
-    """Docker's name of it."""
+    """Docker's name of the volume."""
     project: _builtins.str
     """Name of the project that it belongs to; empty: dray has not made it. Another one is refused."""
     is_emptied: _builtins.bool
@@ -763,7 +765,7 @@ class ImageLookup(_message.Message):
     platform: _builtins.str
     """"linux/arm64": a local image of another platform counts as missing. Empty: any."""
     auth: _builtins.bytes
-    """As `ImageFetch.auth`.
+    """The registry's credentials, as in `ImageFetch.auth`.
     python: no_repr
     """
     with_config: _builtins.bool
@@ -861,7 +863,9 @@ class ImageInfo(_message.Message):
 
     @_builtins.property
     def layers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """As `ImageLayers.digests`; none: they were not asked for, or the node is older."""
+        """The digests of the image's layers, as in `ImageLayers.digests`; none: they were not asked for,
+        or the node is older.
+        """
 
     def __init__(
         self,

@@ -250,7 +250,9 @@ class ComposeContainer(_message.Message):
     has_completed: _builtins.bool
     """The container has run, and its exit code was 0."""
     restart_policy: _builtins.str
-    """As `docker update --restart` takes it: "always", "on-failure:3"."""
+    """The container's restart policy, as `docker update --restart` takes it: "always",
+    "on-failure:3".
+    """
     stage: _builtins.int
     """In a takeover: containers start in ascending order of this, and stop in descending order."""
     stop_grace_s: _builtins.float

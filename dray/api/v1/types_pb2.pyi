@@ -427,8 +427,8 @@ class ChangedFiles(_message.Message):
     """Why there may be others; empty: the whole container was read."""
     @_builtins.property
     def paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """At most 8, each cut to 256 printable characters. One that ends in "/" is a directory with
-        several such files.
+        """The changed paths, at most 8, each cut to 256 printable characters. One that ends in "/" is a
+        directory with several such files.
         """
 
     def __init__(
