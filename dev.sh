@@ -21,6 +21,7 @@ usage: ./dev.sh VERB [ARGUMENTS]
   demo      a cluster on this machine, a Compose project on it, failures, and the end (--keep)
   test      the main suite (--all, --rest, --fast, --layer NAME, --coverage, -- PYTEST ARGUMENTS)
   lint      format and mend what can be mended, then run the static layers
+  mutate    find safety conditions whose removal no test notices (AREA..., --fresh)
   proto     generate the code of the wire contract, then check its rules
   clients   generate and build the Go and TypeScript clients (go, typescript); needs Go, npm
   bench     run benchmarks (NAME...), or list them
@@ -80,6 +81,7 @@ packages_of() {
     docker) first_known docker.io; first_known docker-cli || true ;;
     etcd) first_known etcd-server etcd ;;
     etcdctl) first_known etcd-client etcd ;;
+    bwrap) echo bubblewrap ;;
     venv) "$(find_python)" -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])' ;;
     ip) echo iproute2 ;;
     nft) echo nftables ;;
@@ -288,6 +290,11 @@ verb_lint() {
   exec "$python_bin" -m tests.tools.runner --static "$@"
 }
 
+verb_mutate() {
+  ready bwrap git
+  exec "$python_bin" -m tests.tools.mutation "$@"
+}
+
 verb_proto() {
   ready
   "$python_bin" proto/generate.py "$@"
@@ -375,7 +382,7 @@ main() {
   local verb=${1:-help}
   [ $# -eq 0 ] || shift
   case $verb in
-    demo | test | lint | proto | clients | bench | lab | machines | docs | shell | \
+    demo | test | lint | mutate | proto | clients | bench | lab | machines | docs | shell | \
       bundle | package | release)
       need_home
       "verb_$verb" "$@"
