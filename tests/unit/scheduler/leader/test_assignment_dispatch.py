@@ -6,12 +6,13 @@ from dataclasses import replace
 
 from dray.clock import SystemClock
 from dray.cluster.node_messages import AssignmentPush
-from dray.model import ProjectSpec, StoreRevision
+from dray.model import ProjectSpec, ServiceKey, StoreRevision
 from dray.names import NodeId
 from dray.scheduler.leader.dispatch import Dispatcher
 from dray.scheduler.nodes.core.assignment_push import PushCache, build_assignment_push
-from dray.scheduler.store.core.records import ProjectRecord
+from dray.scheduler.store.core.records import CanaryVerdict, ProjectRecord, RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import RolloutState
 from tests.support.builders import a_node, a_record, a_snapshot, a_task, node_id
 
 
@@ -93,3 +94,20 @@ async def test_a_change_of_a_project_reaches_the_nodes_that_run_it() -> None:
     changed = replace(snapshot, projects={"shop": ProjectRecord(ProjectSpec("shop"))})
     assert await dispatch.push_missed_assignments(changed) == 1
     assert streams.taken() == [(node_id(1), 1)]
+
+
+async def test_of_a_rollout_only_a_new_share_of_the_traffic_reaches_the_nodes() -> None:
+    """Its other progress changes nothing that they have."""
+    dispatch = Dispatcher(Streams(), SystemClock())
+    snapshot = a_snapshot([a_record()], {1: [a_task(1)], 2: []})
+    await dispatch.push_missed_assignments(snapshot)
+    web, pushed = ServiceKey("shop", "web"), []
+    for canary in (
+        CanaryVerdict(1, 10),
+        CanaryVerdict(1, 10, new_requests=7),
+        CanaryVerdict(2, 50),
+    ):
+        rollout = RolloutVerdict(web, RolloutState.RUNNING, 1, 1, canary=canary)
+        changed = replace(snapshot, rollouts={web: rollout})
+        pushed.append(await dispatch.push_missed_assignments(changed))
+    assert pushed == [1, 0, 1]
