@@ -87,7 +87,7 @@ AREAS: Final = {
             "node/volumes/local/merge.py": "_allow_overwriting _save _remove _check_untouched",
             "node/volumes/local/server_files.py": "follow",
         },
-        ("unit/node/runtime/test_*director*.py", "contract/client/test_server_directories.py"),
+        ("unit/node/runtime/test_*director*.py", "unit/node/runtime/test_server_files.py"),
     ),
     "stop-gate": Area(
         {
@@ -127,9 +127,6 @@ AREAS: Final = {
         (
             "unit/scheduler/access",
             "unit/scheduler/nodes/test_*admission*.py",
-            "contract/client/test_node_identity.py",
-            "contract/client/test_revocation.py",
-            "contract/client/test_web_sessions.py",
         ),
     ),
 }

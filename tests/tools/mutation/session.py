@@ -18,10 +18,11 @@ from tests.tools.mutation.conditions import Mutant, instrument
 from tests.tools.mutation.forks import Outcome, run_tests
 from tests.tools.mutation.probe import Probe
 
-MUTANT_BUDGET_S: Final = 4.0  # a mutant gets the fastest tests that together take this long
+MUTANT_BUDGET_S: Final = 2.0  # a mutant gets the fastest tests that together take this long
 TRACE_TIMEOUT_S: Final = 60.0
 HANG_MIN_S: Final = 3.0
 HANG_FACTOR: Final = 4  # times the duration without a mutant
+SAVE_INTERVAL: Final = 20  # mutants; an interrupted run continues from there
 SEEDS_MAX: Final = 3  # of a simulation
 
 
@@ -60,9 +61,11 @@ class Run:
                 self._traces[file] = self._trace(file, items)
                 self._save()
         tests_by_value = self._index_tests()
-        for mutant in self._mutants:
+        for number, mutant in enumerate(self._mutants, 1):
             # A test in which the condition always has the forced value cannot notice the mutant.
             self._judge(mutant, tests_by_value[mutant.condition, not mutant.value])
+            if number % SAVE_INTERVAL == 0:
+                self._save()
         self._save()
         return True
 
