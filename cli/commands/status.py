@@ -12,6 +12,7 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.diagnostics.problems import UNKNOWN_PROBLEMS, fetch_diagnosis
 from dray.cluster.ports import STORE_PORT
+from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 
 if TYPE_CHECKING:
@@ -146,5 +147,5 @@ def _complete_diagnosis(
     diagnosis = diagnosis or derive_diagnosis(problems)
     if not is_quorum_lost(status.etcd):
         return diagnosis
-    others = (problem for problem in diagnosis.problems if problem.kind != "quorum")
+    others = (problem for problem in diagnosis.problems if problem.kind != ProblemKind.QUORUM)
     return derive_diagnosis([describe_lost_quorum(status.etcd), *others])

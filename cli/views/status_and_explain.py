@@ -36,6 +36,7 @@ from dray.cli.views.text import (
 from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
 from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS, describe_interruption
 from dray.cluster.problem_groups import group_problems
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import ONLY_BY_HAND, AttemptReport, PublishMode
 from dray.views import Diagnosis, Problem, RolloutState, SlotState, Verdict
 from dray.views.text import (
@@ -334,7 +335,9 @@ class ExplainView:
             lines += format_warning(warning, self.now_s, width)
         is_settled = service is not None and service.is_converged and not service.problems
         is_settled &= not diagnosis.warnings
-        is_settled &= not any(activity.kind == "port" for activity in diagnosis.activities)
+        is_settled &= not any(
+            activity.kind == ProblemKind.PORT for activity in diagnosis.activities
+        )
         if is_settled and not (diagnosis.problems or self.reply.pending or self.reply.job):
             if any(map(_has_crash_looped, self.reply.restarting)):
                 return ["it runs again after a crash loop"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.views import Problem
 from dray.views.text import join_truncated
 
@@ -25,7 +26,7 @@ class ProblemGroup(NamedTuple):
         for problem in shown:
             headline = problem.headline or f"{problem.subject} ({problem.kind})"
             has_detail = problem.cause and (
-                is_verbose or problem.service or problem.kind == "volume"
+                is_verbose or problem.service or problem.kind == ProblemKind.VOLUME
             )
             lines.append(f"{headline}: {problem.cause}" if has_detail else headline)
         omitted = len(self.consequences) - len(shown)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dray.cluster.ports import STORE_PORT
+from dray.cluster.problem_kinds import ProblemKind
 from dray.views import EtcdStatus, NextAction, Problem
 
 
@@ -31,7 +32,7 @@ def describe_lost_quorum(etcd: Sequence[EtcdStatus]) -> Problem:
         ]
     headline = "etcd has no quorum, so nothing can change; containers do not need it to run"
     return Problem(
-        "quorum",
+        ProblemKind.QUORUM,
         "etcd",
         message=f"{headline}: {cause}",
         next_step=actions[0].command,

@@ -29,6 +29,7 @@ from dray.cli.views.text import (
     list_faults,
     pluralize,
 )
+from dray.cluster.problem_kinds import ProblemKind
 from dray.images import abbreviate_digests
 from dray.views import SlotState
 
@@ -44,7 +45,9 @@ _STATES_WORST_FIRST: Final = (  # a group shows the first of these that occurs
     *(SlotState.FAILED, SlotState.UNHEALTHY, SlotState.PENDING, SlotState.UNKNOWN),
     *(SlotState.STARTING, SlotState.STOPPING, SlotState.RUNNING, SlotState.COMPLETED),
 )
-_FAILURE_KINDS: Final = frozenset({"crash-loop", "replicas", "port", "route"})
+_FAILURE_KINDS: Final = frozenset(
+    {ProblemKind.CRASH_LOOP, ProblemKind.REPLICAS, ProblemKind.PORT, ProblemKind.ROUTE}
+)
 _TONE_BY_SLOT_STATE: Final = {
     SlotState.RUNNING: Tone.GOOD,
     SlotState.COMPLETED: Tone.GOOD,

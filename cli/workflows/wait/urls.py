@@ -7,6 +7,7 @@ import contextlib
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.addresses import describe_service, find_floating_host, map_ready_hosts
+from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import DrayError
 from dray.utils.concurrency import run_both
 
@@ -52,5 +53,9 @@ async def warn_of_port_problems(client: Client, context: Context, project: Proje
         async with asyncio.timeout(_FETCH_TIMEOUT_S):
             diagnosis = (await client.list_problems(project.name, with_diagnosis=True)).diagnosis
         for problem in diagnosis.problems + diagnosis.activities if diagnosis else ():
-            if problem.kind == "port" and problem.service in published and not problem.is_silenced:
+            if (
+                problem.kind == ProblemKind.PORT
+                and problem.service in published
+                and not problem.is_silenced
+            ):
                 context.warn(f"warning: {problem.headline}: {problem.cause}")

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.problem_groups import identify_problem
+from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import DrayError
 from dray.scheduler.features.alerts.core import routing
 from dray.scheduler.features.alerts.core.messages import (
@@ -84,7 +85,9 @@ class AlertDispatcher:
         for name, delivery in self._deliveries.items():
             if delivery.error and name in snapshot.alert_targets:
                 message, step = f"it cannot be reached: {delivery.error}", f"dray alert test {name}"
-                problem = Problem("alerts", f"alert target {name}", message=message, next_step=step)
+                problem = Problem(
+                    ProblemKind.ALERTS, f"alert target {name}", message=message, next_step=step
+                )
                 yield Symptom("alerts", FAILURE_GRACE_S, problem)
 
     def dispatch(

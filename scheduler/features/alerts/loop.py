@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from dray.clock import sleep_in_step
+from dray.cluster.problem_kinds import ProblemKind
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.scheduler.application.feature import Application, Feature
@@ -44,7 +45,7 @@ def list_symptoms(
     for name, run_check in checks:
         found = call_catching_errors(partial(_collect, run_check))
         if isinstance(found, Exception):
-            problem = Problem("cluster", name, message=f"it cannot be checked: {found!r}")
+            problem = Problem(ProblemKind.CLUSTER, name, message=f"it cannot be checked: {found!r}")
             found = [Symptom("check", FAULT_GRACE_S, problem)]
         symptoms += found
     return symptoms

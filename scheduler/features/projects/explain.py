@@ -9,6 +9,7 @@ from typing import Final
 
 from dray.api.v1 import cluster_pb2
 from dray.cluster.crash_loops import describe_interruption
+from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import InvalidRequest
 from dray.model import ServiceKey
 from dray.scheduler.access.core.permissions import Right
@@ -48,7 +49,7 @@ LISTED_ATTEMPTS_MAX: Final = 10
 REPLACED_TASKS_MAX: Final = 3
 RESTARTING_TASKS_MAX: Final = 10  # tasks whose logs are read
 _FAILING_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
-_FOREIGN_KINDS: Final = frozenset({"certificate", "database"})
+_FOREIGN_KINDS: Final = frozenset({ProblemKind.CERTIFICATE, ProblemKind.DATABASE})
 
 
 class ExplainHandler(Handlers):

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.node_messages import OpenRelay
+from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import DrayError
 from dray.model import ServiceKey
 from dray.names import NodeId, run_name
@@ -23,7 +24,9 @@ LOG_LINES: Final = 5
 TAILS_MAX: Final = 3  # of one message
 TIMEOUT_S: Final = 3.0
 _READ_LINES_MAX: Final = 1_000  # a node sends the tail of each container of the slot
-_KINDS_WITH_OUTPUT: Final = frozenset({"crash-loop", "replicas", "job", "rollout"})
+_KINDS_WITH_OUTPUT: Final = frozenset(
+    {ProblemKind.CRASH_LOOP, ProblemKind.REPLICAS, ProblemKind.JOB, ProblemKind.ROLLOUT}
+)
 
 
 async def add_log_tails(

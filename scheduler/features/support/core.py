@@ -10,6 +10,7 @@ import enum
 from collections.abc import Iterable
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.cluster.support import OMITTED, redact_text
 from dray.model import Event, EventKind
 from dray.views import GetStatusResponse, Node, Problem
@@ -21,7 +22,15 @@ _INFO_FIELDS: Final = "version wire_minor engine_version platform advertise_addr
 _NODE_FIELDS: Final = "condition condition_since_unix_s condition_reason faults usage tasks paths"
 _PROBLEM_FIELDS: Final = "kind subject node since_unix_s ended_unix_s"
 _EVENT_FIELDS: Final = "sequence unix_s kind level subject reason"
-_EXPLAINED_PROBLEMS: Final = frozenset({"disk", "node", "node-down", "quorum", "zone-down"})
+_EXPLAINED_PROBLEMS: Final = frozenset(
+    {
+        ProblemKind.DISK,
+        ProblemKind.NODE,
+        ProblemKind.NODE_DOWN,
+        ProblemKind.QUORUM,
+        ProblemKind.ZONE_DOWN,
+    }
+)
 _EXPLAINED_EVENTS: Final = frozenset({EventKind.LEADER, EventKind.NODE})
 
 

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.problem_groups import identify_problem
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import ServiceKey
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.state.core.blockers import list_dependencies
@@ -21,7 +22,7 @@ from dray.views import Problem, RolloutState
 
 NOTICED_EARLIER_MAX_S: Final = 90.0  # requests fail before their node counts as down
 AFTERMATH_S: Final = 120.0  # for which the errors before a failover or a rollback still show
-REPLICA_KINDS: Final = frozenset({"crash-loop", "replicas"})
+REPLICA_KINDS: Final = frozenset({ProblemKind.CRASH_LOOP, ProblemKind.REPLICAS})
 
 
 def link_consequences(state: ClusterState, failures: Sequence[Symptom]) -> list[Symptom]:
@@ -55,7 +56,11 @@ def select_consequences(
 
 def _rank_consequence(symptom: Symptom) -> tuple[bool, bool, bool]:
     """Put stopped databases and lost writes first, then services, then reduced protection."""
-    return not symptom.waits_for_data, symptom.problem.kind != "volume", not symptom.problem.service
+    return (
+        not symptom.waits_for_data,
+        symptom.problem.kind != ProblemKind.VOLUME,
+        not symptom.problem.service,
+    )
 
 
 def _add_recovery_advice(cause: Symptom, consequences: Sequence[Symptom]) -> Symptom:
@@ -101,7 +106,7 @@ class _CauseFinder:
             key, kind = _get_service(symptom.problem), symptom.problem.kind
             if (record := state.snapshot.services.get(key)) is None:
                 continue
-            is_failed_migration = kind == "job" and not record.spec.dray.schedule
+            is_failed_migration = kind == ProblemKind.JOB and not record.spec.dray.schedule
             if is_failed_migration or (kind in REPLICA_KINDS and is_unavailable(state, key)):
                 self._by_service.setdefault(key, symptom)
                 if symptom.waits_for_data:
@@ -133,7 +138,7 @@ class _CauseFinder:
         if symptom.shown_below is not None:
             yield self._by_key.get(symptom.shown_below)
         yield from map(self._by_node.get, symptom.needed_nodes)
-        if symptom.problem.kind == "route":
+        if symptom.problem.kind == ProblemKind.ROUTE:
             yield self._by_service.get(key)
         if symptom.may_follow_dependency:
             dependencies = list_dependencies(self._state.snapshot, key)
@@ -142,7 +147,7 @@ class _CauseFinder:
             # Many files declare no `depends_on` for their database.
             yield self._waiting_by_project.get(key.project)
             yield from map(self._by_node.get, self._data_nodes_by_project.get(key.project, ()))
-        if symptom.problem.kind == "route" and symptom.may_follow_update:
+        if symptom.problem.kind == ProblemKind.ROUTE and symptom.may_follow_update:
             yield self._find_failed_update(symptom.problem)
 
     def _find_only_node(self, key: ServiceKey) -> Symptom | None:

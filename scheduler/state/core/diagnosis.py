@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import JOB_KINDS, NodeCondition, ServiceKey
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.consequences import (
@@ -35,17 +36,17 @@ from dray.views import Diagnosis, Problem, RolloutState, Verdict
 LISTED_MAX: Final = 500
 CHANGES_MAX: Final = 30  # problems whose service's history is searched
 # Of a service's problems of these kinds, only the first is shown.
-_DOWN_KINDS: Final = ("crash-loop", "port", "replicas")
-_HEADLINE_BY_KIND: Final = {
-    "address": "floating address {} is at risk",
-    "alerts": "{} fails",
-    "certificate": "the certificate of {} is not issued or renewed",
-    "database": "the database of {} is at risk",
-    "dns-records": "the DNS records of {} are not kept up to date",
-    "memory": "node {} lacks memory",
-    "replication": "volume {} is not fully replicated",
-    "sync": "{} does not deploy",
-    "volume": "an operation on volume {} does not finish",
+_DOWN_KINDS: Final = (ProblemKind.CRASH_LOOP, ProblemKind.PORT, ProblemKind.REPLICAS)
+_HEADLINE_BY_KIND: Final[dict[str, str]] = {
+    ProblemKind.ADDRESS: "floating address {} is at risk",
+    ProblemKind.ALERTS: "{} fails",
+    ProblemKind.CERTIFICATE: "the certificate of {} is not issued or renewed",
+    ProblemKind.DATABASE: "the database of {} is at risk",
+    ProblemKind.DNS_RECORDS: "the DNS records of {} are not kept up to date",
+    ProblemKind.MEMORY: "node {} lacks memory",
+    ProblemKind.REPLICATION: "volume {} is not fully replicated",
+    ProblemKind.SYNC: "{} does not deploy",
+    ProblemKind.VOLUME: "an operation on volume {} does not finish",
 }
 
 
@@ -201,7 +202,7 @@ def _rank_harm(state: ClusterState, problem: Problem) -> int:
     """Return 0 if a site is down, 1 if one is affected, 2 if a service is down, and otherwise 3."""
     key = ServiceKey(problem.project, problem.service)
     is_service = problem.kind in REPLICA_KINDS and key in state.snapshot.services
-    is_down = problem.kind == "port" or (is_service and is_unavailable(state, key))
+    is_down = problem.kind == ProblemKind.PORT or (is_service and is_unavailable(state, key))
     harms = (bool(problem.down_sites), bool(problem.affected_sites), is_down, True)
     return harms.index(True)
 
@@ -263,7 +264,9 @@ def _drop_effects(state: ClusterState, failures: list[Symptom]) -> list[Symptom]
     down = (item for item in failures if item.problem.kind in _DOWN_KINDS and item.problem.service)
     for symptom in sorted(down, key=lambda s: (s.is_effect, _DOWN_KINDS.index(s.problem.kind))):
         causes.setdefault(symptom.problem.subject, symptom)
-    blocked = {subject for subject, cause in causes.items() if cause.problem.kind == "port"}
+    blocked = {
+        subject for subject, cause in causes.items() if cause.problem.kind == ProblemKind.PORT
+    }
 
     def is_effect(symptom: Symptom) -> bool:
         problem = symptom.problem
@@ -272,9 +275,9 @@ def _drop_effects(state: ClusterState, failures: list[Symptom]) -> list[Symptom]
         if causes.get(problem.subject, symptom) is symptom:
             return False
         rollout = state.snapshot.rollouts.get(ServiceKey(problem.project, problem.service))
-        if problem.kind == "rollout" and rollout is not None:
+        if problem.kind == ProblemKind.ROLLOUT and rollout is not None:
             return rollout.state in (RolloutState.RUNNING, RolloutState.PAUSED)
-        return problem.kind in _DOWN_KINDS or problem.kind == "route"
+        return problem.kind in _DOWN_KINDS or problem.kind == ProblemKind.ROUTE
 
     kept = {symptom.key: symptom for symptom in failures if not is_effect(symptom)}
     for effect in (symptom.problem for symptom in failures if symptom.key not in kept):
@@ -292,11 +295,13 @@ def _list_progress(state: ClusterState, is_wanted: Callable[[Problem], bool]) ->
         name = state.snapshot.nodes[node_id].name
         node = memory.observed.nodes.get(node_id)
         is_judged = node is not None and node.condition is not NodeCondition.READY
-        if not is_judged and is_wanted(problem := Problem("node-down", name, node=name)):
+        if not is_judged and is_wanted(problem := Problem(ProblemKind.NODE_DOWN, name, node=name)):
             activity = f"node {name} is late to respond"
             yield Symptom("progress", math.inf, problem, activity=activity, is_unknown=True)
     for key, record in state.snapshot.services.items():
-        problem = Problem("replicas", f"{key.project}/{key.service}", key.project, key.service)
+        problem = Problem(
+            ProblemKind.REPLICAS, f"{key.project}/{key.service}", key.project, key.service
+        )
         if record.spec.mode.kind in JOB_KINDS or record.spec.dray.run or not is_wanted(problem):
             continue
         rollout = state.snapshot.rollouts.get(key)

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from dray.cluster.ingress import PROXY
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import Health, IngressRoute, ServiceKey
 from dray.names import TaskId
 from dray.scheduler.state.core.blockers import list_dependencies
@@ -255,7 +256,7 @@ def _build_failure_symptom(
 def _build_problem(key: ServiceKey, message: str, command: str, *fixes: NextAction) -> Problem:
     name = f"{key.project}/{key.service}"
     return Problem(
-        *("route", name, key.project, key.service, "", message, f"dray {command} {name}"),
+        *(ProblemKind.ROUTE, name, key.project, key.service, "", message, f"dray {command} {name}"),
         headline=f"{name} does not serve its route",
         cause=message,
         actions=(*fixes, suggest_for_service("logs", key, "read its output")),

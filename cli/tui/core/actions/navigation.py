@@ -13,6 +13,7 @@ from dray.cli.dashboard.core.page_state import ListPage, TextPage
 from dray.cli.tui.core.actions.selected_targets import page_for_selection, selected_services
 from dray.cli.tui.core.effects import CopyToClipboard, Effect, OpenShell, Quit, SaveToFile
 from dray.cli.views.tables import Table
+from dray.cluster.problem_kinds import ProblemKind
 from dray.views import Job, Node, Problem, Project, Service, Task
 
 if TYPE_CHECKING:
@@ -107,7 +108,9 @@ def open_selected(session: SessionState, _: str) -> Effect | None:
             session.open_page(PageLocation(PageKind.LOGS, job.project, (job.service,)))
         case Node() as node:
             session.open_page(PageLocation(PageKind.TASKS, session.project, node=node.record.name))
-        case Problem(kind="job") as problem:  # its runs are services of their own, or gone
+        case (
+            Problem(kind=ProblemKind.JOB) as problem
+        ):  # its runs are services of their own, or gone
             session.open_page(PageLocation(PageKind.LOGS, problem.project, (problem.service,)))
         case Problem() as problem if problem.service:
             session.open_page(PageLocation(PageKind.TASKS, problem.project, (problem.service,)))

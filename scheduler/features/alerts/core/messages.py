@@ -9,6 +9,7 @@ from typing import Final
 from urllib.parse import urlencode
 
 from dray.cluster.problem_groups import ProblemGroup, describe_sites, group_problems
+from dray.cluster.problem_kinds import ProblemKind
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.units import format_duration
 from dray.utils.secret_text import hide_secrets
@@ -46,7 +47,7 @@ def sort_problems(problems: Sequence[Problem]) -> list[Problem]:
 
 def omit_output(problem: Problem) -> Problem:
     """Return a service's problem without what may quote its output or its settings."""
-    if not problem.service or problem.kind == "certificate":
+    if not problem.service or problem.kind == ProblemKind.CERTIFICATE:
         return problem
     change = problem.change and replace(problem.change, differences=(), omitted=0)
     return replace(problem, message=problem.message.partition(": ")[0], cause="", change=change)

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.crash_loops import required_stable_uptime_s
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import ServiceKey, SlotKey
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import ProblemKey, Symptom
@@ -141,7 +142,7 @@ def _limit_new_problems(
     if not hidden:
         return due
     message = f"{len(hidden)} more problems are not listed"
-    overflow = Problem("cluster", "cluster", message=message, next_step="dray ps -a")
+    overflow = Problem(ProblemKind.CLUSTER, "cluster", message=message, next_step="dray ps -a")
     listed = {key: problem for key, problem in due.items() if key not in hidden}
     return {**listed, (_OVERFLOW_TOPIC, "cluster"): _shorten(overflow, now_unix_s)}
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import Availability
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Symptom, suggest
@@ -39,13 +40,13 @@ def _has_mixed_versions(state: ClusterState) -> bool:
 
 
 def _build_activity(subject: str, activity: str, waiting: str) -> Symptom:
-    problem = Problem("cluster", subject, cause=waiting)
+    problem = Problem(ProblemKind.CLUSTER, subject, cause=waiting)
     return Symptom("maintenance progress", math.inf, problem, activity=activity)
 
 
 def _build_failure(subject: str, headline: str, cause: str, command: str) -> Symptom:
     problem = Problem(
-        "cluster",
+        ProblemKind.CLUSTER,
         subject,
         message=f"{headline}: {cause}",
         next_step=command,

@@ -11,6 +11,7 @@ from typing import Final
 
 from dray.cluster import older_wording
 from dray.cluster.node_messages import DamagedObject
+from dray.cluster.problem_kinds import ProblemKind
 from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
 from dray.model import Availability, Fault, FaultKind, NodeCondition
 from dray.scheduler.features.cluster.core.links import BrokenLinks, describe_link_fault
@@ -95,7 +96,7 @@ def _describe_drained_absence(node: Node) -> Problem:
     headline = f"drained node {name} is {node.condition.name.lower()}"
     if node.condition in (NodeCondition.AGENT_DOWN, NodeCondition.UNKNOWN):
         headline = f"drained node {name} is not connected"
-    problem = Problem("node-down", name, "", "", name, headline, action.command)
+    problem = Problem(ProblemKind.NODE_DOWN, name, "", "", name, headline, action.command)
     return replace(problem, headline=headline, actions=(action,))
 
 
@@ -126,7 +127,15 @@ def _describe_absence(node: Node, *, is_host_up: bool) -> Problem:
         cause = "the leader cannot tell yet if it is down"
     next_step = f"check the host; if it is gone for good, `dray node rm {name}`"
     return Problem(
-        *("node-down", name, "", "", name, f"{headline}: {node.condition_reason}", next_step),
+        *(
+            ProblemKind.NODE_DOWN,
+            name,
+            "",
+            "",
+            name,
+            f"{headline}: {node.condition_reason}",
+            next_step,
+        ),
         headline=headline,
         cause=cause,
         actions=actions,
@@ -157,7 +166,7 @@ def _describe_zone_outage(zone: str, names: list[str]) -> Problem:
         "check the zone's network and power; "
         "`dray cluster failover-delay` shows when tasks are replaced"
     )
-    problem = Problem("zone-down", f"zone {zone}", message=message, next_step=next_step)
+    problem = Problem(ProblemKind.ZONE_DOWN, f"zone {zone}", message=message, next_step=next_step)
     cause = f"its containers may still run on {', '.join(sorted(names))}"
     return replace(problem, headline=f"zone {zone} is cut off", cause=cause)
 
@@ -219,12 +228,12 @@ def _describe_damage(node: str, damaged: DamagedObject) -> Problem:
         purpose = f"on {node}, if you need none of the files outside its mounts"
         action = suggest(f"docker rm {shlex.quote(damaged.name)}", purpose)
     subject, message = f"{damaged.name} on {node}", f"{headline}: {damaged.cause}"
-    problem = Problem("node", subject, damaged.project, "", node, message, action.command)
+    problem = Problem(ProblemKind.NODE, subject, damaged.project, "", node, message, action.command)
     return replace(problem, headline=headline, cause=damaged.cause, actions=(action,))
 
 
 def _describe_full_disk(name: str, message: str) -> Problem:
-    problem = Problem("disk", name, "", "", name, message, _PRUNE_COMMAND)
+    problem = Problem(ProblemKind.DISK, name, "", "", name, message, _PRUNE_COMMAND)
     headline = f"the disk of {name} is nearly full"
     return replace(problem, headline=headline, cause=message, actions=_FREE_SPACE)
 
@@ -235,7 +244,9 @@ def _describe_fault(name: str, fault: Fault) -> Problem:
     if fault.kind is FaultKind.DOCKER_AWAY:
         headline = f"Docker on {name} does not respond"
         actions = (suggest("systemctl restart docker", f"on {name}"), *actions)
-    problem = Problem("node", name, "", "", name, fault.message, "dray node doctor, on that node")
+    problem = Problem(
+        ProblemKind.NODE, name, "", "", name, fault.message, "dray node doctor, on that node"
+    )
     return replace(problem, headline=headline, cause=fault.message, actions=actions)
 
 
@@ -257,11 +268,15 @@ def list_cluster_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> It
         yield Symptom("quorum", DOWN_GRACE_S, problem, activity=activity, needed_nodes=nodes)
     for server in etcd:
         if server.is_healthy and server.problems:
-            problem = Problem("cluster", f"etcd {server.endpoint}", message=server.problems[0])
+            problem = Problem(
+                ProblemKind.CLUSTER, f"etcd {server.endpoint}", message=server.problems[0]
+            )
             yield Symptom("etcd", FAULT_GRACE_S, problem)
     for message in describe_skipped(state):
         topic = hashlib.sha256(message.partition(":")[0].encode()).hexdigest()[:16]
-        yield Symptom(topic, FAULT_GRACE_S, Problem("cluster", "cluster", message=message))
+        yield Symptom(
+            topic, FAULT_GRACE_S, Problem(ProblemKind.CLUSTER, "cluster", message=message)
+        )
 
 
 def _find_absent_hosts(state: ClusterState, failing: Sequence[EtcdStatus]) -> tuple[str, ...]:
@@ -289,7 +304,9 @@ def _describe_failing_servers(etcd: Sequence[EtcdStatus], failing: list[EtcdStat
     spare = healthy - (len(etcd) // 2 + 1)
     risk = "; one more failure stops all changes and failovers" if spare == 0 else ""
     summary = f"{healthy} of {len(etcd)} etcd servers are healthy{risk}"
-    problem = Problem("quorum", "etcd", message=_join(summary, failing), next_step="dray status")
+    problem = Problem(
+        ProblemKind.QUORUM, "etcd", message=_join(summary, failing), next_step="dray status"
+    )
     if is_quorum_lost(etcd):
         return replace(describe_lost_quorum(etcd), message=problem.message)
     causes = (f"{item.endpoint}: {next(iter(item.problems), 'no response')}" for item in failing)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import EventKind, EventLevel
 from dray.scheduler.features.ingress.core.errors import CaError
@@ -144,6 +145,12 @@ def list_certificate_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator
         project, service = owners.get(status.host, ("", ""))
         message = "; ".join(filter(None, parts))
         problem = Problem(
-            "certificate", status.host, project, service, "", message, "dray ingress status"
+            ProblemKind.CERTIFICATE,
+            status.host,
+            project,
+            service,
+            "",
+            message,
+            "dray ingress status",
         )
         yield Symptom("certificate", CERTIFICATE_GRACE_S, problem)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import ServiceKey
 from dray.scheduler.commands.core.rules.directories import list_unused_directory_warnings
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
@@ -45,7 +46,7 @@ def list_given_up_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Sy
         # Deleting data is never a line to paste or a button.
         delete = NextAction(purpose=f"`dray volume rm {volume} --node {node}` deletes that data")
         problem = Problem(
-            *("volume", volume, pin.project, "", "", f"it started empty: {cause}"),
+            *(ProblemKind.VOLUME, volume, pin.project, "", "", f"it started empty: {cause}"),
             next_step=explain.command,
             headline=f"volume {volume} started empty",
             cause=cause,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import DrayError
 from dray.model import ServiceKey
 from dray.scheduler.commands.core.projects import has_failed_rollout_or_job
@@ -138,7 +139,9 @@ def list_sync_symptoms(state: ClusterState) -> Iterator[Symptom]:
             continue  # it may pause for hours, or wait for its promotion
         message = ": ".join((_MESSAGE_BY_STATE[sync.state], *sync.problems[:1]))
         step = "dray sync ls"
-        problem = Problem("sync", f"sync {sync.project}", sync.project, "", "", message, step)
+        problem = Problem(
+            ProblemKind.SYNC, f"sync {sync.project}", sync.project, "", "", message, step
+        )
         is_busy = sync.state in (SyncState.PENDING, SyncState.PROGRESSING)
         activity = f"{sync.project} is being deployed from git" if is_busy else ""
         # This timer runs on while its state changes.

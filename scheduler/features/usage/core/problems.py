@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dray.cluster.memory import format_memory
+from dray.cluster.problem_kinds import ProblemKind
 from dray.scheduler.planning.rebalance.shortages import Shortage, list_shortages
 from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.state.core.cluster import ClusterState
@@ -34,7 +35,9 @@ def list_memory_symptoms(state: ClusterState) -> Iterator[Symptom]:
             message += ". Largest: " + ", ".join(
                 f"{who} ({format_memory(n)})" for n, who in largest
             )
-        problem = Problem("memory", name, "", "", name, message, _suggest(shortage, other_bytes))
+        problem = Problem(
+            ProblemKind.MEMORY, name, "", "", name, message, _suggest(shortage, other_bytes)
+        )
         yield Symptom("memory", GRACE_S, problem)
 
 

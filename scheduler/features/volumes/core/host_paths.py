@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import Availability, LocalDirectory, NodeCondition, NodeRecord, VolumeSpec
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
@@ -69,7 +70,7 @@ def list_host_path_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iter
             first = first_keys.setdefault((pin.project, node_id), (topic, subject))
             actions = _list_return_actions(pin.project, node)
             step = actions[0].command
-        problem = Problem("volume", subject, pin.project, "", "", message, step)
+        problem = Problem(ProblemKind.VOLUME, subject, pin.project, "", "", message, step)
         problem = replace(problem, headline=headline, cause=message, actions=actions)
         yield Symptom(topic, 0.0, problem, shown_below=None if first == (topic, subject) else first)
 
@@ -106,7 +107,7 @@ def list_frozen_mirror_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
             f"{directory.path} is on {directory.node}, which has left the cluster, so containers "
             "keep its last files. Copy the directory into a checkout, and deploy it from there"
         )
-        problem = Problem("volume", subject, project, "", "", message, step)
+        problem = Problem(ProblemKind.VOLUME, subject, project, "", "", message, step)
         headline = f"directory {subject} is no longer updated"
         yield Symptom("mirror", 0.0, replace(problem, headline=headline, cause=message))
 

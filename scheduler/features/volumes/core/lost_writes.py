@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import NotFound
 from dray.names import check_project_name
 from dray.scheduler.access.core.policy.enforcement import check_tenant_volume
@@ -154,7 +155,7 @@ def _describe_loss(project: str, name: str, loss: LostWrites, completed: Sequenc
         command = f"dray restart {' '.join(names)}"
         cause += f"; {', '.join(names)} completed in that time; `{command}` repeats lost work"
     return Problem(
-        "volume",
+        ProblemKind.VOLUME,
         name,
         project,
         message=f"it {summary}: {cause}",

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.errors import DrayError
 from dray.model import ONLY_BY_HAND
@@ -61,7 +62,9 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
         ):
             if cause:
                 subject, step = f"backup target {target.name}", "dray backup-target ls"
-                problem = Problem("backup", subject, message=f"{text}: {cause}", next_step=step)
+                problem = Problem(
+                    ProblemKind.BACKUP, subject, message=f"{text}: {cause}", next_step=step
+                )
                 problem = replace(problem, headline=f"{subject}: {text}", cause=cause)
                 yield Symptom(topic, BACKUP_GRACE_S, problem)
     volumes = {volume.display_name: volume for volume in list_policy_volumes(snapshot)}
@@ -87,7 +90,9 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
         ):
             if cause:
                 step = f"dray volume {command} {name}"
-                problem = Problem("backup", name, view.project, "", "", f"{text}: {cause}", step)
+                problem = Problem(
+                    ProblemKind.BACKUP, name, view.project, "", "", f"{text}: {cause}", step
+                )
                 problem = replace(
                     problem,
                     headline=f"volume {name}: {text}",
@@ -130,7 +135,7 @@ def list_replication_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
         if pin.replication and pin.replication.problem and _is_replication_wanted(snapshot, pin):
             name, step = volume_display_name(snapshot, pin), f"dray volume ls -p {pin.project}"
             problem = Problem(
-                "replication", name, pin.project, "", "", pin.replication.problem, step
+                ProblemKind.REPLICATION, name, pin.project, "", "", pin.replication.problem, step
             )
             # A failover also needs its witnesses, and the managers' quorum.
             witnesses = (node for lease in pin.replication.leases for node in lease.witnesses)
@@ -157,7 +162,9 @@ def _list_inherited_pool_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
                 name, step = f"{project}/{spec.key}", f"dray volume ls -p {project}"
                 cause += ", or accept one copy with `x-dray: {copies: 1}`"
                 yield Symptom(
-                    "replication", 0.0, Problem("replication", name, project, "", "", cause, step)
+                    "replication",
+                    0.0,
+                    Problem(ProblemKind.REPLICATION, name, project, "", "", cause, step),
                 )
 
 
@@ -170,7 +177,7 @@ def _list_third_node_warnings(snapshot: Snapshot) -> Iterator[Symptom]:
     for project in sorted({group.key.project for group in groups}):
         headline = f"the data of {project} does not fail over automatically without a third node"
         problem = Problem(
-            "replication",
+            ProblemKind.REPLICATION,
             project,
             project,
             message=headline,
@@ -204,7 +211,7 @@ def list_server_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
             who, step = f"it and {first}", f"dray stop {second}, or dray stop {first}"
         message = f"{who} are database servers on the same files in {conflict.name}: "
         message += "they can corrupt them"
-        problem = Problem("database", second, key.project, key.service, "", message, step)
+        problem = Problem(ProblemKind.DATABASE, second, key.project, key.service, "", message, step)
         yield Symptom("database", 0.0, problem)
 
 
@@ -232,7 +239,7 @@ def list_operation_symptoms(
         else:
             message = f"its operation takes long: {text}"
             grace_s = HOLD_GRACE_S if operation.is_holding else RUN_GRACE_S
-        problem = Problem("volume", name, pin.project, "", "", message, step)
+        problem = Problem(ProblemKind.VOLUME, name, pin.project, "", "", message, step)
         yield Symptom(
             topic,
             grace_s,

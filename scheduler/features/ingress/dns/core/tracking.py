@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.scheduler.features.ingress.dns.core.jobs import Job, Outcome
 from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.store.core.dns_records import DnsZoneStatus
@@ -113,5 +114,5 @@ def list_dns_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
     for zone, (first, *others) in failed.items():
         more = f" (and {len(others)} more)" if others else ""
         message = f"{first.name}{more} at {first.provider}: {first.problem}"
-        problem = Problem("dns-records", zone, "", "", "", message, "dray ingress dns ls")
+        problem = Problem(ProblemKind.DNS_RECORDS, zone, "", "", "", message, "dray ingress dns ls")
         yield Symptom("dns-records", PROBLEM_GRACE_S, problem)

@@ -9,6 +9,7 @@ import ipaddress
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import AlreadyExists, InvalidRequest, NotFound
 from dray.model import NodeCondition
 from dray.names import NodeId
@@ -168,5 +169,7 @@ def list_floating_symptoms(snapshot: Snapshot, observed: ObservedState) -> Itera
             )
         if parts:
             message = "; ".join(parts)
-            problem = Problem("address", status.address, "", "", "", message, "dray ingress status")
+            problem = Problem(
+                ProblemKind.ADDRESS, status.address, "", "", "", message, "dray ingress status"
+            )
             yield Symptom("address", PROBLEM_GRACE_S, problem)

@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL, parse_address_label
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import IngressScheme
 from dray.scheduler.state.core.entry import list_managed_names
 from dray.scheduler.state.core.ingress.routes import acme_settings, list_routes
@@ -105,5 +106,5 @@ def list_address_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
                 "has changed, remove the label and set it again"
             )
             command = f"dray node label {record.name} {PUBLIC_ADDRESS_LABEL}=ADDRESS"
-            problem = Problem("dns-records", record.name, "", "", "", message, command)
+            problem = Problem(ProblemKind.DNS_RECORDS, record.name, "", "", "", message, command)
             yield Symptom("dns-records", PROBLEM_GRACE_S, problem)

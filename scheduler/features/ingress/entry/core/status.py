@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import EventKind, EventLevel, NodeCondition
 from dray.scheduler.features.ingress.entry.core.candidates import Candidate, assess_nodes
 from dray.scheduler.planning.reconcile import NodeObservation
@@ -86,7 +87,7 @@ def list_entry_symptoms(state: ClusterState) -> Iterator[Symptom]:
 def _build_symptom(subject: str, headline: str, cause: str, grace_s: float) -> Symptom:
     action = suggest("dray ingress status", "see which nodes receive visitors")
     problem = Problem(
-        "cluster",
+        ProblemKind.CLUSTER,
         subject,
         message=f"{headline}: {cause}",
         next_step=action.command,

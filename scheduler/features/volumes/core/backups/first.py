@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import ONLY_BY_HAND
 from dray.scheduler.features.volumes.core.backups.status import find_status
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
@@ -63,7 +64,7 @@ def list_unsaved_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
     """Yield a warning for each of those risks."""
     for risk in list_unsaved_risks(snapshot):
         problem = Problem(
-            "backup",
+            ProblemKind.BACKUP,
             risk.project,
             risk.project,
             message=risk.effect,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import VolumeLoss
 from dray.scheduler.features.volumes.core.backups.volumes import list_policy_volumes
 from dray.scheduler.features.volumes.core.inventory.search import is_database_mount
@@ -48,7 +49,7 @@ def list_missing_backup_symptoms(snapshot: Snapshot, nodes: NodeObservations) ->
         ):
             headline = f"the database in {name} has no scheduled backup"
             problem = Problem(
-                "backup",
+                ProblemKind.BACKUP,
                 name,
                 pin.project,
                 message=headline,

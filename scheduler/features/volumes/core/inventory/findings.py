@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from dray.cluster.node_messages import NodeVolume
+from dray.cluster.problem_kinds import ProblemKind
 from dray.data.databases import find_database_mounts
 from dray.model import ContainerSpec, Mount, MountKind, ServiceKey, SlotKey, has_data
 from dray.names import NodeId
@@ -41,7 +42,9 @@ def list_data_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[
 
     def build(topic: str, key: ServiceKey, message: str, step: str) -> Symptom:
         subject = f"{key.project}/{key.service}"
-        problem = Problem("database", subject, key.project, key.service, "", message, step)
+        problem = Problem(
+            ProblemKind.DATABASE, subject, key.project, key.service, "", message, step
+        )
         return Symptom(topic, 0.0, problem)
 
     for node in nodes.values():

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.node_messages import LayerDatabase
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import ServiceKey, has_data
 from dray.names import TaskId
 from dray.scheduler.planning.reconcile import ObservedState
@@ -60,7 +61,9 @@ def list_layer_symptoms(
         if started_unix_s > found_unix_s.get(subject, math.inf) + _CLOCK_SKEW_MAX_S:
             headline = f"{subject} has lost its database, and will lose the new one too"
             message += f"; that happened at {format_time(started_unix_s)}"
-        problem = Problem("database", subject, key.project, key.service, "", message, step)
+        problem = Problem(
+            ProblemKind.DATABASE, subject, key.project, key.service, "", message, step
+        )
         yield Symptom(_TOPIC, 0.0, replace(problem, headline=headline, cause=message))
 
 

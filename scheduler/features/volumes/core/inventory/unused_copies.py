@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.inventory.search import is_database_mount
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
@@ -70,7 +71,9 @@ def list_unused_copy_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
                 f"{names[0]}; otherwise remove it, or exclude its node by a constraint"
             )
             subject = f"{pin.project}/{service}"
-            problem = Problem("database", subject, pin.project, service, "", message, step)
+            problem = Problem(
+                ProblemKind.DATABASE, subject, pin.project, service, "", message, step
+            )
             yield Symptom("unused database", 0.0, problem)
 
 
