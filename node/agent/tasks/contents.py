@@ -12,7 +12,7 @@ import contextlib
 import hashlib
 import os
 import shutil
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, TypeAlias
@@ -20,7 +20,7 @@ from typing import Protocol, TypeAlias
 from dray.convert import CONTENT_BYTES_MAX
 from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.images import registry_of
-from dray.model import ContentKind, ContentRef, ProjectParts
+from dray.model import ContentKind, ContentRef, ProjectParts, StringMap
 from dray.names import TaskId
 from dray.node.agent.core.container_request import ContentFileRequest
 from dray.node.runtime.core.images import parse_credentials
@@ -189,6 +189,20 @@ class ContentFileStore:
                 )
         return None
 
+    @contextlib.asynccontextmanager
+    async def fill_erased_secrets(self, mount_sources: StringMap) -> AsyncIterator[list[str]]:
+        """Put empty files in place of a stopped container's missing secrets; give their targets.
+
+        A reboot erases them, and Docker reads no file of a container that it cannot mount.
+        """
+        root = self._directory_by_kind[ContentKind.SECRET]
+        paths = {t: Path(source) for t, source in mount_sources if root in Path(source).parents}
+        erased = {t: path for t, path in paths.items() if await asyncio.to_thread(_fill, path)}
+        try:
+            yield list(erased)
+        finally:
+            await asyncio.to_thread(_remove_fillers, erased.values())
+
     async def read_secret_files(self, task_id: TaskId) -> list[str]:
         """Return the contents of the secrets that were written for a task."""
         directory = self._directory_by_kind[ContentKind.SECRET] / task_id
@@ -227,6 +241,23 @@ def _read_secret_files(directory: Path) -> list[str]:
 
 def _digest_path(path: Path) -> Path:
     return path.with_name(f"{path.name}.digest")
+
+
+def _fill(path: Path) -> bool:
+    """Create an empty file unless the content is there. Without a digest, no start accepts it."""
+    if _digest_path(path).exists():
+        return False
+    with contextlib.suppress(OSError):  # the engine then reports the missing mount
+        make_directory(path.parent)
+        path.touch(0o600)
+    return True
+
+
+def _remove_fillers(paths: Iterable[Path]) -> None:
+    for path in paths:
+        with contextlib.suppress(OSError):  # the task is being removed
+            if not _digest_path(path).exists() and not path.stat().st_size:
+                path.unlink()
 
 
 def _find_current_file(paths: Iterable[Path], request: ContentFileRequest) -> Path | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.data.databases import is_store
-from dray.errors import DrayError
+from dray.errors import DrayError, Unavailable
 from dray.model import (
     MemoryKill,
     Mount,
@@ -756,8 +756,21 @@ class TaskStepExecutor:
 
     async def _recover_journals(self, container_id: str) -> None:
         """Complete a container's database files, before they are moved or it is removed."""
-        if self.journals:
+        if not self.journals:
+            return
+        try:
             await self.journals.recover(container_id)
+        except Unavailable:  # as after a reboot, if only the engine can read the journal
+            async with self.open_files(container_id):
+                await self.journals.recover(container_id)
+
+    @contextlib.asynccontextmanager
+    async def open_files(self, container_id: str) -> AsyncIterator[list[str]]:
+        """Let the engine read a container's files; give the secrets that are empty meanwhile."""
+        container = await self._runtime.inspect(container_id)
+        sources = container.mount_sources if container and not container.is_alive else ()
+        async with self._contents.fill_erased_secrets(sources) as erased:
+            yield erased
 
     async def _stop_abandoned_terminal(self, work: AttemptSpec, state: TaskState) -> None:
         """Stop a run whose terminal was attached through an earlier daemon: it gets no EOF."""

@@ -204,7 +204,13 @@ async def _open_copy_target(node: Node, options: CopyOptions) -> AsyncIterator[t
     """
     if options.volume is None:
         state = node.agent.tasks.find_running(options.target, with_exited=True)
-        yield state.container_id, options.path
+        async with node.agent.steps.open_files(state.container_id) as erased:
+            if posixpath.normpath(f"/{options.path.lstrip('/')}") in erased:
+                raise FailedPrecondition(
+                    f"{options.path} is a secret, which a reboot of its node has erased",
+                    hint="start the service first",
+                )
+            yield state.container_id, options.path
         return
     await node.volume_transfers.check_project_owns_volume(options.volume)
     with node.volume_transfers.lock(options.volume.name):

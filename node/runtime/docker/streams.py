@@ -364,14 +364,26 @@ async def open_archive(
     async with client.stream("GET", target, query={"path": path}) as stream:
         if stream.status >= 400:
             text = to_single_line(await stream.read_error_message())
-            raise _make_not_found(path, text) if stream.status == 404 else Unavailable(text)
+            if stream.status == 404:
+                raise await _explain_not_found(client, target, path, text)
+            raise Unavailable(text)
         yield stream.iter_body()
 
 
-def _make_not_found(path: str, text: str) -> NotFound:
-    """Return the error for a missing path, without the container's id that Docker names."""
-    is_path = text.startswith("Could not find the file ")
-    return NotFound(f"there is no {path} in the container" if is_path else text)
+async def _explain_not_found(client: EngineClient, target: str, path: str, text: str) -> DrayError:
+    """Return the error for status 404, without the container's id that Docker names.
+
+    Docker denies every path, even the root, if it cannot mount something into the container.
+    """
+    if not text.startswith("Could not find the file "):
+        return NotFound(text)
+    async with client.stream("HEAD", target, query={"path": "/"}) as root:
+        if root.status != 404:
+            return NotFound(f"there is no {path} in the container")
+    return FailedPrecondition(
+        "Docker cannot open the container's files, because the source of a mount is missing",
+        hint="restore that path on its node; `docker inspect` lists the mounts",
+    )
 
 
 def _parse_link_target(stat: str) -> str:
@@ -399,7 +411,8 @@ async def send_archive(
             return
         text = to_single_line(await stream.read_error_message())
         if stream.status == 404:
-            raise _make_not_found(path, text)
+            target = f"/containers/{container_id}/archive"
+            raise await _explain_not_found(client, target, path, text)
         if "cannot overwrite" in text:
             raise FailedPrecondition(
                 text, hint="a copy never replaces a directory with a file, or the reverse"

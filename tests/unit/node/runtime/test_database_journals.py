@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import shutil
@@ -281,6 +282,7 @@ async def test_a_task_does_not_start_end_or_lose_its_container_before_the_recove
     clock, others, journals = SystemClock(), AsyncMock(), AsyncMock()
     journals.prepare_start.side_effect = journals.recover.side_effect = Unavailable("disk full")
     runtime = FakeRuntime(FakeEngine(clock.unix_s, images=[IMAGE]))
+    others.fill_erased_secrets = lambda _: contextlib.nullcontext([])
     others.damaged = DamagedContainers(runtime, tmp_path, clock, Mock())
     steps = TaskStepExecutor(
         runtime, others, others, others, clock, Mock(), others, others, journals=journals
