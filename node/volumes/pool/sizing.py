@@ -22,6 +22,7 @@ from dray.machine.disk_space import free_bytes_min
 from dray.node.volumes.pool import btrfs, image
 
 _MIB: Final = 1024**2
+_STAT_BLOCK_BYTES: Final = 512
 RESERVE_BYTES_MIN: Final = 64 * _MIB  # for containers; snapshots and replicas leave it free
 RESERVE_BYTES_MAX: Final = 2048 * _MIB
 HEADROOM_BYTES_MIN: Final = 512 * _MIB  # with less free space the file grows, and never shrinks
@@ -45,6 +46,7 @@ class Space:
         unallocated_bytes: What btrfs has set aside neither for data nor for metadata.
         limit_bytes: The size that it may have; less than it has if its disk is short of space.
         is_costly: Its free space costs memory or time, so it keeps only what writers need.
+        hole_bytes: The part of its file that takes no disk space. ZFS reserves none.
     """
 
     total_bytes: int
@@ -52,6 +54,7 @@ class Space:
     unallocated_bytes: int
     limit_bytes: int
     is_costly: bool = False
+    hole_bytes: int = 0
 
     @property
     def available_bytes(self) -> int:
@@ -60,7 +63,12 @@ class Space:
 
     @property
     def returnable_bytes(self) -> int:
-        """What it gives back to a disk that needs it."""
+        """What it gives back to a disk that needs it; cutting off a hole frees nothing."""
+        return max(self.surplus_bytes - self.hole_bytes, 0)
+
+    @property
+    def surplus_bytes(self) -> int:
+        """By how much it can shrink."""
         headroom_bytes = _find_headroom_min(self.total_bytes)
         unused_bytes = self.unallocated_bytes - 2 * UNALLOCATED_BYTES_MIN
         return max(min(self.free_bytes - headroom_bytes, unused_bytes), 0)
@@ -106,7 +114,7 @@ def plan_shrinking(space: Space) -> int:
     if space.total_bytes <= min(size_bytes + 2 * slack_bytes, space.limit_bytes):
         return space.total_bytes
     surplus_bytes = space.total_bytes - min(size_bytes + slack_bytes, space.limit_bytes)
-    surplus_bytes = min(surplus_bytes, space.returnable_bytes, SHRINK_BYTES_MAX)
+    surplus_bytes = min(surplus_bytes, space.surplus_bytes, SHRINK_BYTES_MAX)
     return space.total_bytes - surplus_bytes // STEP_BYTES * STEP_BYTES
 
 
@@ -127,7 +135,9 @@ def measure(file: Path, mount_point: Path, size_bytes_max: int | None) -> Space:
     total_bytes, free_bytes = btrfs.measure_space(mount_point)
     unallocated_bytes = total_bytes - btrfs.measure_chunks(mount_point)
     limit_bytes, is_costly = find_size_limit(file, size_bytes_max), image.is_allocation_costly(file)
-    return Space(total_bytes, free_bytes, unallocated_bytes, limit_bytes, is_costly)
+    status = file.stat()
+    hole_bytes = max(status.st_size - status.st_blocks * _STAT_BLOCK_BYTES, 0)
+    return Space(total_bytes, free_bytes, unallocated_bytes, limit_bytes, is_costly, hole_bytes)
 
 
 def grow(file: Path, mount_point: Path, size_bytes_max: int | None, data_bytes: int = 0) -> Space:

@@ -12,6 +12,15 @@ from dray.node.volumes.pool.sizing import Space, find_size_limit, plan_growth, p
 MIB, GIB = 1024**2, 1024**3
 
 
+def test_space_that_the_file_never_took_is_not_returnable() -> None:
+    """ZFS reserves nothing, so shrinking the file would not make its disk any emptier."""
+    reserved = Space(20 * GIB, 19 * GIB, 19 * GIB, 10 * GIB)
+    sparse = Space(20 * GIB, 19 * GIB, 19 * GIB, 10 * GIB, hole_bytes=19 * GIB)
+    assert reserved.returnable_bytes > 16 * GIB
+    assert sparse.returnable_bytes == 0
+    assert plan_shrinking(sparse) == plan_shrinking(reserved)
+
+
 def settle(used_bytes: int, total_bytes: int, limit_bytes: int) -> int:
     """Return the size at which a pool without gaps in its data comes to rest."""
     for _ in range(2_000):
