@@ -64,4 +64,6 @@ def _find_release(change: ServiceChange, service: Service | None) -> _Release:
         return _Release.NEW_NOT_READY
     is_untouched = state is RolloutState.RUNNING and not service.rollout.updated
     is_running = all(count.state is SlotState.RUNNING for count in service.slots)
+    if service.awaits_ports:  # such a container runs, but serves no release
+        return _Release.MIXED
     return _Release.PREVIOUS if is_untouched and is_running else _Release.MIXED

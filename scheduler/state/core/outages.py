@@ -27,6 +27,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Problem
 
 SITES_MAX: Final = 10
+REVISIONS_MAX: Final = 10  # that are searched for one that has served
 FIRST_START_S: Final = 600.0  # for the first pulls and migrations of a new service
 
 
@@ -64,11 +65,14 @@ def _is_serving(state: ClusterState, assigned: AssignedTask) -> bool | None:
 def has_served(state: ClusterState, key: ServiceKey) -> bool:
     """Return whether visitors expect a service, which they do not during its first deployment."""
     record, memory = state.snapshot.services[key], state.leader_state
-    before = state.snapshot.service_revision(key, ServiceRevision(record.revision - 1))
+    # The release before may have hung too.
+    numbers = range(record.revision - 1, max(record.revision - 1 - REVISIONS_MAX, 0), -1)
+    revisions = (state.snapshot.service_revision(key, ServiceRevision(n)) for n in numbers)
+    earlier = [revision for revision in revisions if revision is not None]
     return (
         state.now_unix_s - record.created_unix_s >= FIRST_START_S
-        or (before is not None and before.outcome is RevisionOutcome.SERVED)
-        or (memory is not None and before is None and bool(memory.replaced_tasks.get(key)))
+        or any(revision.outcome is RevisionOutcome.SERVED for revision in earlier)
+        or (memory is not None and not earlier and bool(memory.replaced_tasks.get(key)))
     )
 
 

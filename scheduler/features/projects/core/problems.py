@@ -60,15 +60,21 @@ def list_service_symptoms(
         return
     if record.spec.dray.schedule:
         yield from _list_scheduled_job_symptoms(state, record, key, newest_runs.get(key))
-    elif any(
-        count.crash_looping or count.restarts or count.state not in _SERVING_STATES
-        for count in state.count_slots([key])
-    ):
+    elif not _is_fully_ready(state, key):
         yield from _list_slot_symptoms(state, record, key)
     if key == PROXY:
         yield from _list_proxy_symptoms(state, record)
     yield from _list_port_symptoms(state, record, key)
     yield from _list_update_symptoms(state, record, key)
+
+
+def _is_fully_ready(state: ClusterState, key: ServiceKey) -> bool:
+    """Return whether no slot needs a closer look, which is costly for thousands of them."""
+    counts = state.count_slots([key])
+    if any(c.crash_looping or c.restarts or c.state not in _SERVING_STATES for c in counts):
+        return False
+    running = sum(count.count for count in counts if count.state is SlotState.RUNNING)
+    return state.count_replicas(key)[1] == running
 
 
 def _list_port_symptoms(
@@ -171,7 +177,8 @@ def _list_update_symptoms(
 def _list_slot_symptoms(
     state: ClusterState, record: ServiceRecord, key: ServiceKey
 ) -> Iterator[Symptom]:
-    tasks = state.tasks_of(key)
+    is_server = bool(record.spec.ports or record.spec.dray.ingress or record.spec.task.expose)
+    tasks = state.tasks_of(key, with_usage=is_server and not record.spec.dray.skips_port_check)
     if record.spec.mode.kind in JOB_KINDS:
         yield from _list_job_symptoms(state, key, tasks)
         return
@@ -206,8 +213,10 @@ def _list_slot_symptoms(
 
 
 def _has_started(task: Task, now_unix_s: float) -> bool:
-    """Return whether a task runs or is done; after a failure, it must be healthy and stable too."""
+    """Return whether a task listens or is done; after a failure, it must be stable too."""
     report = task.observed
+    if task.state is SlotState.RUNNING and _accepts_no_connections(task):
+        return False
     is_running = task.state is SlotState.RUNNING and not task.is_crash_looping  # its own symptom
     if is_running and report is not None and report.short_runs_s:
         # The watch must end well before it would count as a start that takes too long.
@@ -215,6 +224,15 @@ def _has_started(task: Task, now_unix_s: float) -> bool:
         is_watched = watch_s > 0 and now_unix_s < report.started_unix_s + watch_s
         return not is_watched and report.health is not Health.STARTING
     return task.state in _SERVING_STATES
+
+
+def _accepts_no_connections(task: Task) -> bool:
+    """Return whether a port is missing, or nothing listens before the first good health check."""
+    if (report := task.observed) is None:
+        return False
+    usage = task.usage
+    has_no_port = usage is not None and usage.has_listening_ports and not usage.listening_ports
+    return report.awaits_ports or (has_no_port and report.health is Health.STARTING)
 
 
 def _list_job_symptoms(

@@ -17,10 +17,12 @@ from dray.model import (
     Availability,
     BackupPolicy,
     Dependency,
+    Health,
     Mount,
     MountKind,
     NodeCondition,
     ProjectSpec,
+    TaskPorts,
 )
 from dray.scheduler.features.alerts.core.messages import build_message
 from dray.scheduler.features.alerts.core.tracking import ProblemTracker
@@ -124,6 +126,14 @@ def test_a_dead_host_is_one_problem_with_all_the_advice(depends_on):
 def test_a_site_that_still_runs_is_only_affected_by_its_database():
     """It may serve some pages without it."""
     assert show(run_diagnosis(build_shop(condition=DOWN)))[0].endswith(". Affected: shop/web:8080")
+
+
+def test_a_release_that_never_listens_is_a_problem_after_90_s():
+    """Its container runs, but the site is down."""
+    state = build_shop(replace(RUNNING, health=Health.STARTING, ports=TaskPorts((), (80,))))
+    symptoms = [item for item in list_symptoms(FEATURES, state, ()) if item.topic == "replicas"]
+    assert min(item.grace_s for item in symptoms) == 90.0
+    assert run_diagnosis(state).verdict is not run_diagnosis(build_shop()).verdict
 
 
 def test_a_host_that_responds_is_not_called_down():
