@@ -108,7 +108,7 @@ def _describe_node_reason(reason: reasons.NodeReason) -> str:
         case reasons.HostStillResponds(node):
             return (
                 f"dray on {node} is down; its tasks may still run, and stay with their project's "
-                "data until the host is switched off"
+                f"data; start dray on {node}"
             )
         case reasons.SingletonLease(node, until_unix_s):
             return (

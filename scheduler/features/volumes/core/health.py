@@ -47,6 +47,7 @@ from dray.views import Replica, ReplicatedVolume
 GRACE_S: Final = 30.0  # a restart of a daemon, or a new lease, takes less
 FAILURES_UNTIL_REPORTED: Final = 2
 FILES_WAIT_REPORTED_S: Final = 300.0  # an ordinary large upload takes less
+POWER_OFF_S: Final = 60.0  # what a user needs to read the advice and to switch a host off
 _PROBLEM_CHARS_MAX: Final = 500
 _NO_FAILOVER: Final = "it would not fail over"
 _NO_IMAGE: Final = "its services may not start after a failover"
@@ -160,8 +161,10 @@ def _list_problems(
 ) -> Iterator[str]:
     is_waiting = view.is_lost(group.node_id) and group.loss_max_s and group.running_services
     is_registered = group.node_id in view.snapshot.nodes  # else its services report the loss
-    if is_waiting and is_registered and (reason := explain_blocked_failover(view, group)):
-        yield f"it has not failed over: {reason}"
+    if is_waiting and is_registered:
+        would_follow = _would_follow_power_off(view, group, _measure_ages_s(health, now_s))
+        if reason := explain_blocked_failover(view, group, would_follow_power_off=would_follow):
+            yield f"it has not failed over: {reason}"
     if health.operation_problem:
         yield health.operation_problem
     if not view.is_connected(group.node_id) or not group.replicated:
@@ -190,6 +193,26 @@ def _list_problems(
         )
     if group.loss_max_s and (reason := _explain_lasting_obstacle(view, group, health, now_s)):
         yield f"{_NO_FAILOVER}: {reason}"
+
+
+def _would_follow_power_off(
+    view: ReplicationView, group: VolumeGroup, ages_s: Mapping[NodeId, float]
+) -> bool:
+    """Return whether a replica would take over from a host that a user is about to switch off.
+
+    Without its daemon the host goes on writing, while its replicas only get older.
+    """
+    has_fresh_replica = any(
+        age_s + POWER_OFF_S <= group.loss_max_s
+        and not view.explain_unsuitable(group, node_id, with_sidecars=False)
+        for node_id, age_s in ages_s.items()
+        if node_id in group.holders
+    )
+    return has_fresh_replica and not (
+        explain_immovable(group)
+        or explain_lost_quorum(view, group.node_id)
+        or _explain_no_revocation(view, group)
+    )
 
 
 def _measure_ages_s(health: GroupHealth, now_s: float) -> dict[NodeId, float]:

@@ -71,8 +71,14 @@ def format_seconds(duration_s: float) -> str:
     return format_duration(math.ceil(duration_s))
 
 
-def explain_blocked_failover(view: ReplicationView, group: VolumeGroup) -> str:
-    """Return why no automatic failover is even tried for a lost node; empty: one may be."""
+def explain_blocked_failover(
+    view: ReplicationView, group: VolumeGroup, *, would_follow_power_off: bool = False
+) -> str:
+    """Return why no automatic failover is even tried for a lost node; empty: one may be.
+
+    Args:
+        would_follow_power_off: One would follow if a user switched the node's host off.
+    """
     if reason := _explain_data_left_behind(view, group):
         return reason
     name = pinned_node_name(view.snapshot, group.volumes[0].pin)
@@ -86,9 +92,11 @@ def explain_blocked_failover(view: ReplicationView, group: VolumeGroup) -> str:
             f"{name} ran without its dray daemon, so it must be silent for "
             f"{format_duration(UNFENCED_SILENCE_S)} to count as switched off"
         )
+    power_off = " or switch it off" if would_follow_power_off else ""
     return (
         f"{name} is still up without its dray daemon, and nothing proves that its services have "
-        f"stopped writing; start dray on {name} or switch it off, or stop its containers and run "
+        f"stopped writing; start dray on {name}{power_off}; or, to give up its writes since the "
+        f"daemon stopped, stop its containers and run "
         f"`dray volume failover {group.volumes[0].display_name}`"
     )
 

@@ -149,6 +149,13 @@ def test_nothing_fails_over_while_the_host_is_up() -> None:
     assert take_over(view, 20.0, n2=30.0).loss_max_s is None
 
 
+@pytest.mark.parametrize(("loss_max_s", "is_advised"), [(300.0, True), (35.0, False)])
+def test_switching_off_is_advised_only_if_a_failover_would_follow(loss_max_s, is_advised) -> None:
+    """Otherwise it would only take down a service that still runs."""
+    view = lose(protected(service(loss_max_s=loss_max_s)), is_host_up=True)
+    assert ("switch it off" in problem_of(view)) is is_advised
+
+
 @pytest.mark.parametrize(("is_host_up", "is_due"), [(None, False), (False, True)])
 def test_a_new_leader_needs_evidence_that_a_daemonless_host_is_off(is_host_up, is_due) -> None:
     """Its peers may have forgotten it."""
