@@ -34,7 +34,6 @@ from dray.node.fence.files import (
     read_state,
     write_state,
 )
-from dray.node.fence.writers import find_writers, stop_writer
 from dray.node.guard.process import (
     POLL_INTERVAL_S,
     RECHECK_INTERVAL_S,
@@ -42,6 +41,7 @@ from dray.node.guard.process import (
     daemonize,
     find_due_signals,
 )
+from dray.node.guard.writers import find_writers, stop_writer
 from dray.node.resources.proc_files import read_boot_id
 from dray.node.system.files import make_directory
 from dray.utils.atomic_files import write_file

@@ -75,6 +75,11 @@ def signal_container(container_id: str, number: int) -> bool:
     return bool(processes)
 
 
+def find_main_pid(container_id: str) -> int:
+    """Return a container's oldest process; 0: it has none."""
+    return min(_list_processes(container_id), default=(0, 0))[1]
+
+
 def _signal_process(pid: int, container_id: str, number: int) -> None:
     """Signal a process of a container, through a pidfd if the kernel allows that."""
     handle = _call_kernel(_SYS_PIDFD_OPEN, pid, 0)

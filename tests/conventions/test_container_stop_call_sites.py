@@ -23,7 +23,7 @@ ALLOWED = {
     # These work without the daemon, which reports `LEASE_EXPIRED` or `FENCED` afterwards.
     "guard/process.py": {"signal_container"},
     "guard/input_holder.py": {"signal_container"},  # a run whose daemon died amid its input
-    "fence/writers.py": {"signal_container"},
+    "guard/writers.py": {"signal_container"},
     "fence/process.py": {"stop_writer"},
     # Pauses for a backup or a snapshot that the leader has ordered; they have a timeout.
     "volumes/capture/coordinator.py": {"start_freezer"},

@@ -90,17 +90,22 @@ class PauseRegistry:
         self._pauses.extend(await self._run_on_records(self._load_records))
 
     @contextlib.asynccontextmanager
-    async def register(self, containers: Sequence[Container]) -> AsyncIterator[Pause]:
+    async def register(
+        self, containers: Sequence[Container], *, settles: bool = True
+    ) -> AsyncIterator[Pause]:
         """Treat containers as paused during a block; the caller holds `lock`.
 
         It first waits for their tasks to finish starting or stopping: a hook cannot be executed in
         a frozen container, and a stop's grace period would pass unused.
+
+        Args:
+            settles: False skips that wait, which a hung engine would make as long as it can be.
         """
         assert self.lock.locked()
         await self._run_on_records(self._prune_records)
         ids = [container.container_id for container in containers]
         async for _ in poll(self._clock, _SETTLE_POLL_INTERVAL_S, SETTLE_TIMEOUT_S):
-            if not any(map(self._is_in_transition, ids)):
+            if not settles or not any(map(self._is_in_transition, ids)):
                 break
         projects = {
             container.identity.slot.project for container in containers if container.identity

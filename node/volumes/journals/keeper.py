@@ -28,6 +28,7 @@ from dray.model import ContainerSpec, Mount, MountKind
 from dray.node.runtime.interface import Container, ContainerState, Runtime
 from dray.node.volumes.capture.coordinator import PausedStep
 from dray.node.volumes.capture.mounts import is_within
+from dray.node.volumes.capture.writers import inspect_without_waiting
 from dray.node.volumes.journals import files
 from dray.node.volumes.journals.core import JOURNAL_SUFFIXES, PAGE_BYTES_MIN, WAL_SUFFIX
 from dray.node.volumes.journals.records import (
@@ -143,7 +144,7 @@ class JournalKeeper:
         async with self._lock(container_id):
             if (record := self._records.get(container_id)) is None:
                 return
-            container = await self._runtime.inspect(container_id)
+            container = await inspect_without_waiting(self._runtime, container_id)
             if container is not None and container.state is not ContainerState.EXITED:
                 return
             with _explain_failure(record):
@@ -200,7 +201,7 @@ class JournalKeeper:
         outdated = {(f.path, suffix): r for r, f in mounted for suffix in JOURNAL_SUFFIXES}
         for record, file in mounted:
             async with self._lock(record.container_id):
-                container = await self._runtime.inspect(record.container_id)
+                container = await inspect_without_waiting(self._runtime, record.container_id)
                 if container is not None and container.pid:
                     journals = FileJournals(record, file, f"/proc/{container.pid}/root")
                     with _explain_failure(record):

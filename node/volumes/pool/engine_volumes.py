@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from dray.errors import FailedPrecondition
+from dray.errors import FailedPrecondition, Unavailable
 from dray.model import string_map
-from dray.node.runtime.core.volumes import ADOPTED_COPY, LABEL_VOLUME_ADOPTED
+from dray.node.runtime.core.volumes import ADOPTED_COPY, LABEL_VOLUME_ADOPTED, LABEL_VOLUME_PROJECT
 from dray.node.runtime.interface import Runtime, Volume, VolumeRequest
 from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.directories import parse_userns_offset
+from dray.node.volumes.pool.blocking import call
 from dray.node.volumes.pool.pool import Pool
+from dray.node.volumes.pool.records import read_settled_owner
 
 LABEL_POOL: Final = "dray.pool"
 
@@ -35,6 +37,21 @@ class EngineVolumes:
         """Return the pool's Docker volumes by name."""
         volumes = await self._runtime.list_volumes((LABEL_POOL, "true"))
         return {volume.name: volume for volume in volumes if self.is_pooled(volume)}
+
+    async def find_project(self, name: str) -> str | None:
+        """Return the project of a pooled volume; None: it is none. The pool must be open.
+
+        The engine knows of a Docker volume that a user has removed or replaced. While it fails,
+        the pool's record decides, so that replication and backups go on.
+        """
+        try:
+            volume = await self._runtime.failures.ask_briefly(self._runtime.find_volume(name))
+        except Unavailable:
+            owner = await call(read_settled_owner, self._pool, name)
+            return owner.project if owner else None
+        if volume is None or not self.is_pooled(volume):
+            return None
+        return dict(volume.labels).get(LABEL_VOLUME_PROJECT, "")
 
     async def create_pool(self, data_bytes: int = 0) -> None:
         """Open the pool, after creating a missing one on the engine's disk.

@@ -75,6 +75,11 @@ def read_owner(pool: Pool, name: str) -> Owner | None:
     return Owner()
 
 
+def read_settled_owner(pool: Pool, name: str) -> Owner | None:
+    """Like `read_owner`, but None during a change: its Docker volume may be another one then."""
+    return None if name in list_changes(pool) else read_owner(pool, name)
+
+
 def write_owner(pool: Pool, name: str, owner: Owner) -> None:
     """Record the owner of a writable copy, before that is put in place."""
     write_file(pool.root / "owners" / name, json.dumps(asdict(owner)).encode())

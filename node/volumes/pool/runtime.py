@@ -93,6 +93,15 @@ class PoolRuntime(DockerRuntime):
             and await self.pool.open()
         )
 
+    async def find_pooled_project(self, name: str) -> str | None:
+        """Return the project of a volume in the pool, without waiting for the engine."""
+        if name[:1] == "/" or not await self.pool.exists():
+            return None
+        with contextlib.suppress(DrayError):  # a broken pool must not stop plain volumes' backups
+            await self.pool.open()
+        project = await self._engine_volumes.find_project(name)
+        return project if project is not None and await self.pool.open() else None
+
     async def find_volume_directory(self, name: str) -> str:
         """Return the directory of a volume's files, in the engine or the pool; empty: neither."""
         if await self.is_pooled(name):
@@ -219,11 +228,15 @@ def list_host_paths(runtime: Runtime) -> tuple[HostPathReport, ...]:
     return runtime.host_paths.list_reports() if isinstance(runtime, PoolRuntime) else ()
 
 
-async def find_pool(runtime: Runtime, name: str) -> Pool | None:
-    """Return the pool that holds a volume; None: it is a plain one, or a bind mount's path."""
-    if isinstance(runtime, PoolRuntime) and name[:1] != "/" and await runtime.is_pooled(name):
-        return runtime.pool
-    return None
+async def find_pool(runtime: Runtime, name: str, project: str = "") -> Pool | None:
+    """Return the pool that holds a volume, of `project` if one is given.
+
+    None: it is a plain one, another project's, or a bind mount's path.
+    """
+    if not isinstance(runtime, PoolRuntime):
+        return None
+    owner = await runtime.find_pooled_project(name)
+    return runtime.pool if owner is not None and project in ("", owner) else None
 
 
 async def locate_scratch(runtime: Runtime, name: str, directory: str) -> str:

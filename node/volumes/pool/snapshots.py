@@ -31,8 +31,9 @@ from dray.errors import FailedPrecondition, NotFound, ResourceExhausted
 from dray.node.runtime.interface import Runtime
 from dray.node.transfer.channel import PIECE_BYTES_MAX
 from dray.node.volumes.capture import PauseRegistry
-from dray.node.volumes.capture.coordinator import PausedStep, locate_writers
+from dray.node.volumes.capture.coordinator import PausedStep
 from dray.node.volumes.capture.freezer import start_freezer
+from dray.node.volumes.capture.writers import find_pool_writers
 from dray.node.volumes.pool import btrfs
 from dray.node.volumes.pool.blocking import call, measure_held, run_helper
 from dray.node.volumes.pool.pool import SNAPSHOT_RECORD, Pool
@@ -304,21 +305,19 @@ async def snapshot_together(
     may_avoid_pause = while_paused is None and len(targets) - len(quiet) <= 1
     if may_avoid_pause and await call(_snapshot_without_pause, targets, quiet):
         return 0.0
-    directories = [str(subvolume / "data") for subvolume in targets]
-    data_root = (await runtime.info()).data_root
     paused_s, problem = 0.0, ""
     async with pauses.lock:
-        writers, cgroups = await locate_writers(runtime, pauses, directories, data_root)
-        if writers:
+        writers = await find_pool_writers(runtime, pauses, list(targets))
+        if writers.containers:
             async with (
-                pauses.register(writers) as pause,
+                pauses.register(writers.containers, settles=writers.is_from_engine) as pause,
                 start_freezer(pause.record, timeout_s) as freezer,
             ):
                 await call(btrfs.sync, next(iter(targets)))  # leaves little for the pause
                 is_frozen = False
                 with contextlib.suppress(TimeoutError):  # the guard is stopped or stuck
                     async with asyncio.timeout(2 * timeout_s):
-                        is_frozen = await freezer.freeze(cgroups, pause.to_json())
+                        is_frozen = await freezer.freeze(writers.cgroups, pause.to_json())
                 if is_frozen:
                     await _create_snapshots(targets, while_paused)
                 report = await freezer.thaw()
@@ -329,8 +328,11 @@ async def snapshot_together(
                 problem = f"they did not finish within a pause of {timeout_s:g} s"
         else:
             await _create_snapshots(targets, while_paused)
-        known = {(writer.container_id, writer.pid) for writer in writers}
-        for writer in (await locate_writers(runtime, pauses, directories, data_root))[0]:
+        known = {(writer.container_id, writer.pid) for writer in writers.containers}
+        after = await find_pool_writers(
+            runtime, pauses, list(targets), asks_engine=writers.is_from_engine
+        )
+        for writer in after.containers:
             if (writer.container_id, writer.pid) not in known:
                 problem = f"{writer.name} started meanwhile"
     if problem:

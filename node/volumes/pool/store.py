@@ -23,7 +23,6 @@ from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.data.kinds import classify_driver
 from dray.errors import (
-    DeadlineExceeded,
     DrayError,
     FailedPrecondition,
     InvalidRequest,
@@ -173,8 +172,9 @@ class ReplicaStore:
                 await self._snapshots.send(name, command.snapshot_id, command.parent_id, write)
             case ReplicaAction.RECEIVE:
                 (volume,) = command.volumes
-                with contextlib.suppress(Unavailable, DeadlineExceeded):  # it needs no engine
-                    await self._find_volume(volume)  # another volume would prevent its promotion
+                with contextlib.suppress(Unavailable):  # it needs no engine
+                    # Another volume would prevent its promotion.
+                    await self._runtime.failures.ask_briefly(self._find_volume(volume))
                 record = await self._build_record(volume, opened_boottime_s)
                 if not has_pool:
                     await self._engine.create_pool()
@@ -270,6 +270,7 @@ class ReplicaStore:
         names = {*mounted_names, *(request.name for request in requests)}
         if not names or not (await self._pool.exists() or wanted):
             return
+        await self._wait_for_engine([item.name for item in replicated if item.name in names])
         async with lock_volumes(self._pool, self._runtime, names):
             for request in replicated:
                 if request.name in mounted_names:
@@ -325,7 +326,7 @@ class ReplicaStore:
             writable = await call(os.listdir, self._pool.root / "volumes")
             names = sorted({*writable, *await self._snapshots.list_names()})
         owners = {name: await call(records.read_owner, self._pool, name) for name in names}
-        pooled = await self._engine.list_pooled() if any(owners.values()) else {}
+        pooled = await self._list_pooled(names) if any(owners.values()) else set()
         stored = {name: await self._snapshots.read_records(name) for name in names}
         now = await call(read_boot_id), self._clock.boottime_s(), self._clock.unix_s()
         result = []
@@ -346,8 +347,21 @@ class ReplicaStore:
             result.append(PoolVolume(name, project, key, is_writable, snapshots))
         return tuple(result)
 
+    async def _list_pooled(self, names: Collection[str]) -> set[str]:
+        """Return the pool's Docker volumes; while the engine fails, those it should have."""
+        try:
+            return set(await self._runtime.failures.ask_briefly(self._engine.list_pooled()))
+        except Unavailable:
+            return set(names).difference(await call(records.list_changes, self._pool))
+
+    async def _wait_for_engine(self, names: Collection[str]) -> None:
+        """Let a hung engine hold up a caller before it takes the locks that snapshots need."""
+        for name in names:
+            await self._runtime.volume_exists(name)
+
     async def _prepare(self, volumes: Sequence[ReplicaVolume], cluster_id: ClusterId) -> None:
         names = [volume.spec.name for volume in volumes]
+        await self._wait_for_engine(names)
         async with lock_volumes(self._pool, self._runtime, names):
             for volume in volumes:
                 await self._reattach(build_volume_request(volume.spec, volume.project, cluster_id))
@@ -414,10 +428,7 @@ class ReplicaStore:
             async with lock_volumes(self._pool, self._runtime, names):
                 for volume in command.volumes:
                     stack.enter_context(self._transfers.lock(volume.spec.name))
-                    if not self._engine.is_pooled(await self._require_volume(volume)):
-                        raise FailedPrecondition(
-                            f"volume {volume.spec.name} is not in this node's storage pool"
-                        )
+                    await self._check_pooled(volume)
             taken = [n for n in names if snapshot_id in await self._snapshots.read_records(n)]
             if taken == names:
                 return 0.0
@@ -441,6 +452,13 @@ class ReplicaStore:
                 )
                 await self._snapshots.publish(staged[name], name, snapshot_id, record)
         return paused_s
+
+    async def _check_pooled(self, volume: ReplicaVolume) -> None:
+        name = volume.spec.name
+        if await self._engine.find_project(name) == volume.project:
+            return
+        if not self._engine.is_pooled(await self._require_volume(volume)):
+            raise FailedPrecondition(f"volume {name} is not in this node's storage pool")
 
     async def _list_quiet(self, names: Sequence[str]) -> list[Path]:
         """Return the subvolumes that seem to equal one of their snapshots."""
@@ -533,6 +551,7 @@ class ReplicaStore:
     async def _change(self, volumes: Sequence[ReplicaVolume]) -> AsyncIterator[list[str]]:
         """Keep tasks, transfers and other changes away from volumes; see `lock_volumes`."""
         names = [volume.spec.name for volume in volumes]
+        await self._wait_for_engine(names)
         try:
             async with (
                 self._lock_snapshots(names),

@@ -18,6 +18,7 @@ from dataclasses import replace
 
 from dray.errors import NotFound
 from dray.model import ContainerSpec, ImageOptions, Mount, MountKind
+from dray.node.runtime.failures import EngineFailures
 from dray.node.runtime.interface import Container, ContainerState
 from dray.node.runtime.setups import ContainerSetup
 
@@ -50,7 +51,7 @@ class SqliteRuntime:
 
     def __init__(self, root):
         self.root, self.database = root, root / "volume/app.db"
-        self.containers, self.archive_error = {}, None
+        self.containers, self.archive_error, self.failures = {}, None, EngineFailures()
         self.database.parent.mkdir(parents=True, exist_ok=True)
         if not self.database.exists():
             self.database.touch(0o644)

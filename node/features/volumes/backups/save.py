@@ -24,6 +24,7 @@ from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.node.agent.tasks.lifecycle import execute_hook
 from dray.node.features.volumes.backups.context import JobContext
 from dray.node.volumes.capture import CaptureSource, capture_directories
+from dray.node.volumes.directories import resolve_volume_directory
 from dray.node.volumes.pool.runtime import find_pool, locate_disk, locate_scratch
 from dray.node.volumes.pool.snapshots import SUBVOLUME, snapshot_together
 from dray.restic.repository import Repository, Snapshot
@@ -122,7 +123,11 @@ async def _locate_source(context: JobContext, job: VolumeBackupJob, source: Back
     """Return a source's directory; empty: there is nothing to save before a restore."""
     try:
         owner = "" if source.is_external else job.project
-        directory = await context.volumes.locate_data(owner, source.name)
+        if pool := await find_pool(context.runtime, source.name, owner):  # it needs no engine
+            path = str(pool.get_data_directory(source.name))
+            directory = await asyncio.to_thread(resolve_volume_directory, source.name, path)
+        else:
+            directory = await context.volumes.locate_data(owner, source.name)
     except NotFound:
         if job.is_unused:
             return ""

@@ -17,7 +17,7 @@ from dray.cluster.replication import (
 )
 from dray.errors import DrayError
 from dray.node.fence.core import DurableState, LeaseKeeper
-from dray.node.fence.writers import find_container_id, list_mounted_volumes
+from dray.node.guard.writers import find_container_id, list_mounted_volumes
 
 OLD = WriteLease(b"o" * 32, ("a", "b", "c", "d"))
 NEW = WriteLease(b"n" * 32, ("e",))
