@@ -84,7 +84,7 @@ async def _remove_node(
         replicated = (await client.list_replicated_volumes()).volumes
         await _check_volumes(client, name, {f"{v.project}/{v.volume}" for v in replicated})
     if must_drain:
-        problems = await predict_drain_problems(client, node_id)
+        problems = await predict_drain_problems(client, node_id, is_scheduler_old=is_scheduler_old)
         if stuck := problems.unmovable_tasks_warning:
             raise FailedPrecondition(f"node {name}: {stuck}", hint="--force removes it anyway")
         if left_behind := problems.data_left_behind_warning:

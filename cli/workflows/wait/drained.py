@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.base.exit_status import ExitCode
 from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.cluster.fixed_phrases import ANONYMOUS_VOLUME
 from dray.data.catalogue import is_disposable_path
 from dray.errors import DrayError, ErrorCode, PermissionDenied
 from dray.model import Availability, NodeCondition, SlotKey
@@ -39,13 +40,16 @@ class DrainProblems(NamedTuple):
     data_left_behind_warning: str = ""
 
 
-async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
+async def predict_drain_problems(
+    client: Client, node: str, *, is_scheduler_old: bool = False
+) -> DrainProblems:
     """Return the problems of a drain of a node that begins now.
 
     Call this before the drain: once tasks are moving, they cannot be told from those that stay.
 
     Args:
         node: The node's name or id.
+        is_scheduler_old: It does not say which anonymous volumes have files, so all count.
     """
     from dray.client import Write
 
@@ -78,7 +82,8 @@ async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
     is_ready = existing.condition is NodeCondition.READY
     try:
         with_data = moving & await _slots_with_anonymous_volumes(client, node) if moving else set()
-        left_behind = _describe_data_left_behind(with_data) if with_data else ""
+        has_files = is_scheduler_old or any(ANONYMOUS_VOLUME in w for w in plan.header.warnings)
+        left_behind = _describe_data_left_behind(with_data) if with_data and has_files else ""
     except (DrayError, TimeoutError):
         left_behind = _VOLUMES_UNKNOWN_WARNING if is_ready else ""  # else its tasks move anyway
     return DrainProblems(_describe_unmovable_tasks(staying) if staying else "", left_behind)

@@ -32,6 +32,7 @@ from dray.scheduler.planning.reconcile import (
     StopTask,
     service_display_name,
 )
+from dray.scheduler.planning.reconcile.data.anonymous_pins import find_pinned
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.planning.reconcile.inputs.planning_context import describe_reason, is_relief
 from dray.scheduler.planning.reconcile.node_checks import RoleCheck, RoleNeed
@@ -183,8 +184,16 @@ def task_action_events(
                 EventKind.TASK, EventLevel.WARNING, subject, message, "primary unknown", fields
             )
         nodes = homes.get(action.slot, ())
-        if added is not None and nodes and added != nodes[0]:
+        is_away = added is not None and nodes and added != nodes[0]
+        if added and is_away and _has_unpinned_data(round_plan, action.slot, nodes[0]):
             yield _volume_left_behind_event(snapshot, action.slot, added, nodes)
+
+
+def _has_unpinned_data(round_plan: RoundPlan, slot: SlotKey, node_id: NodeId) -> bool:
+    """Return whether a node has files in a slot's anonymous volumes; pinned ones move with it."""
+    node = round_plan.observed.nodes.get(node_id)
+    paths = (path for owner, path in node.anonymous_data if owner == slot) if node else ()
+    return any(find_pinned(round_plan.snapshot, slot, path) is None for path in paths)
 
 
 def _list_hook_failures(round_plan: RoundPlan, step: AssignmentStep) -> Iterator[EventDraft]:

@@ -177,7 +177,7 @@ async def test_a_drain_blocked_by_a_volume_suggests_volume_move() -> None:
 
 
 async def test_a_drain_warns_of_anonymous_volumes_that_stay_behind(monkeypatch) -> None:
-    """Only those count that a moving replica uses; a silent node is named as such."""
+    """Only those count that have files and a moving replica; a silent node is named as such."""
     volumes = (
         StoredVolume("a", project="shop", key="web.1.x7k2mq@/data", users=("shop/web.1",)),
         StoredVolume("b", project="shop", key="web.2.aaaaaa@/data"),
@@ -193,6 +193,11 @@ async def test_a_drain_warns_of_anonymous_volumes_that_stay_behind(monkeypatch) 
             return StorageAnswer(volumes=volumes)
 
         monkeypatch.setattr(Client, "list_storage", list_storage)
+        assert not (await predict_drain_problems(client, "n1")).data_left_behind_warning
+        nodes = dict(made.observed.nodes)
+        nodes[node_id(1)] = replace(nodes[node_id(1)], anonymous_data={(a_slot(1), "/data")})
+        made.observed = replace(made.observed, nodes=nodes)
+        made.lead()
         assert (await predict_drain_problems(client, "n1")).data_left_behind_warning == (
             "shop/web.1 will start on another node without the data of its anonymous volumes, "
             "which stays here (`dray volume ls`)"

@@ -402,6 +402,10 @@ def test_a_task_that_does_not_fit_beside_its_anonymous_volumes_moves_with_a_warn
     leader.ask(asking("db", 1, 3.0))
     planned = leader.round()
     assert leader.homes("db") == leader.infos.keys() - {full}
+    assert len(list(task_action_events(planned, planned.steps))) == 1, "they are empty"
+    nodes = dict(planned.observed.nodes)
+    nodes[full] = replace(nodes[full], anonymous_data=frozenset({(DB, "/data")}))
+    planned = replace(planned, observed=replace(planned.observed, nodes=nodes))
     _, warning = task_action_events(planned, planned.steps)
     name = leader.snapshot.nodes[full].name
     assert f"with empty anonymous volumes; the data on {name} is kept" in warning.message
