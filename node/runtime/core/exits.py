@@ -27,10 +27,13 @@ OUTPUT_BYTES_MAX: Final = 4_096  # of the output's end, enough for so many chara
 _ERROR_WORD: Final = re.compile(
     r"error|fatal|panic|exception|emerg|critical|fail|denied|refused|cannot|not found|no such", re.I
 )
-_STACK_FRAME: Final = re.compile(r"\s|\d+: 0x")  # indented, or numbered as by Node.js
+# Indented; numbered, as by Node.js and PHP; or beginning with its position, as in Ruby.
+_STACK_FRAME: Final = re.compile(r"\s|\d+: 0x|#\d+ |\S+:\d+:in [`']")
+_MESSAGE_START: Final = re.compile(r"$|\[|\d{4}-\d\d-\d\d")  # what is no part of an exception
 # Programs such as MariaDB and Keycloak log these as errors, after the cause.
 _CLOSING_ERROR: Final = re.compile(r"\] Aborting\s*$|\) For more details")
 _LOG_MESSAGES_MAX: Final = 5  # an earlier error is unlikely to be the cause of an exit
+_LAST_LINES_MAX: Final = 3  # shown if none names an error
 
 
 def signal_number(name: str) -> int:
@@ -58,15 +61,18 @@ def format_output_tail(output: str | bytes) -> str:
     That is the exception of a Python traceback, the last line that names an error, or the last one.
     """
     text = output.decode(errors="replace") if isinstance(output, bytes) else output
-    return join_output(_find_exception(text) or _find_telling_line(text))
+    last_line = "".join(_list_lines(text)[-1:])
+    return join_output(_find_exception(text) or _find_error_line(text) or last_line)
 
 
 def format_log_tail(log: str | bytes) -> str:
-    """Return `format_output_tail` of a container's last messages, however long their stacks are."""
+    """Return the error among a container's last messages, or else its last lines."""
     lines = (log.decode(errors="replace") if isinstance(log, bytes) else log).split("\n")
     starts = [index for index, line in enumerate(lines) if line and not _STACK_FRAME.match(line)]
     first = starts[-_LOG_MESSAGES_MAX] if len(starts) > _LOG_MESSAGES_MAX else 0
-    return format_output_tail("\n".join(lines[first:]))
+    text = "\n".join(lines[first:])
+    last_lines = " | ".join(line.strip() for line in _list_lines(text)[-_LAST_LINES_MAX:])
+    return join_output(_find_exception(text) or _find_error_line(text) or last_lines)
 
 
 def join_output(output: str) -> str:
@@ -90,18 +96,23 @@ def describe_check_failure(exit_code: int, output: str) -> str:
 
 
 def _find_exception(text: str) -> str:
-    """Return what follows the last frame of a Python traceback; empty if there is none."""
+    """Return the exception of the last Python traceback; empty if there is none."""
     _, marker, last_frame = text.rpartition('\n  File "')
     lines = last_frame.splitlines()[1:] if marker else []
-    return "\n".join(itertools.dropwhile(lambda line: line.startswith(" "), lines))
+    rest = itertools.dropwhile(lambda line: line.startswith(" "), lines)
+    return "\n".join(itertools.takewhile(lambda line: not _MESSAGE_START.match(line), rest))
 
 
-def _find_telling_line(text: str) -> str:
-    lines = [line for line in map(to_plain_text, text.split("\n")) if line.strip()]
+def _list_lines(text: str) -> list[str]:
+    return [line for line in map(to_plain_text, text.split("\n")) if line.strip()]
+
+
+def _find_error_line(text: str) -> str:
+    lines = _list_lines(text)
     # The names in a stack may contain such words too.
     errors = [line for line in lines if _ERROR_WORD.search(line) and not _STACK_FRAME.match(line)]
     causes = [line for line in errors if not _CLOSING_ERROR.search(line)]
-    return (causes or errors or lines or [""])[-1]
+    return (causes or errors or [""])[-1]
 
 
 def _to_plain_line(text: str) -> str:

@@ -38,13 +38,29 @@ def test_output_becomes_one_line_of_text(said: str | bytes, words: str) -> None:
         ("", "java.io.IOException: full", "\tat ErrorHandler.run(A.java:1)\n" * 40),
         ("", "0 [ERROR] mariadbd: unknown variable 'x=8'", "0 [ERROR] Aborting\n"),
         ("", "ERROR (main) no database", "ERROR (main) For more details run it again\n"),
-        ('\n  File "a.py", line 1\nKeyError: old\n' + "GET /\n" * 4, "bye", ""),
+        (
+            "Caused by:\n",
+            "Mysql2::Error::ConnectionError: Access denied for user 'root'@'localhost'",
+            "/gems/activerecord/errors.rb:40:in `new'\n" * 18
+            + "Tasks: TOP => db:migrate\n(See full trace by running task with --trace)\n",
+        ),
+        (
+            'Traceback (most recent call last):\n  File "a.py", line 37, in load\n    raise\n',
+            "ImportError: LocalExecuter doesn't look like a module path",
+            "[2027-01-05T04:06:36] {cli_parser.py:68} ERROR - Ensure all dependencies are met\n",
+        ),
     ],
-    ids=["node", "java", "mariadb", "keycloak", "old error"],
+    ids=["node", "java", "mariadb", "keycloak", "redmine", "airflow"],
 )
 def test_a_log_is_reduced_to_the_cause_among_its_last_messages(before, cause, after) -> None:
     """Neither a stack nor a closing line hides it."""
     assert format_log_tail(f"{before}{cause}\n{after}") == cause
+
+
+def test_a_log_without_a_recent_error_shows_its_last_lines() -> None:
+    """Any one of them would be a guess."""
+    log = '\n  File "a.py", line 1\nKeyError: old\n' + "GET /\n" * 3 + "no level verbose\nbye\n"
+    assert format_log_tail(log) == "GET / | no level verbose | bye"
 
 
 def test_the_end_of_long_output_is_kept() -> None:
