@@ -438,7 +438,9 @@ class Agent:
     async def remove_kept_containers(self, volume: str) -> None:
         """Remove kept and abandoned containers that have a volume, or the engine would keep it."""
         for state in tuple(self.tasks.states.values()):
-            if state.is_kept:
+            # The leader forgets a stopped task before this node has kept or removed its container.
+            is_wanted = state.is_wanted and self.is_assigned(state.task_id)
+            if state.is_kept or (state.is_finished and not is_wanted):
                 await self.steps.remove_kept_container(state, volume)
         await self.steps.remove_abandoned_containers(volume)
 

@@ -174,6 +174,19 @@ async def test_a_kept_container_makes_way_for_the_removal_of_its_volume(rig):
         assert not rig.engine.containers
 
 
+async def test_a_volume_can_be_removed_as_soon_as_its_task_has_stopped(rig):
+    """`down -v SERVICE` asks for that before the node has cleaned up."""
+    entry = keeping(mounts=(Mount(MountKind.VOLUME, "data", "/data"),))
+    volumes = (VolumeSpec("data", "shop_data"),)
+    parts = ProjectParts("shop", volumes=volumes, creatable_volumes=("shop_data",))
+    async with rig.daemon() as agent:
+        await run_first(rig, entry, parts)
+        await rig.assign(a_task(stop=True), entries=(entry,), parts=parts)
+        await rig.reached(AttemptState.STOPPED)
+        await agent.remove_kept_containers("shop_data")
+        assert not rig.engine.users("shop_data")
+
+
 @pytest.mark.parametrize("state", [AttemptState.PENDING, AttemptState.STARTING])
 @pytest.mark.parametrize("started_unix_s", [50.0, 40.0])
 def test_a_new_daemon_tells_the_last_run_from_this_one(state, started_unix_s):
