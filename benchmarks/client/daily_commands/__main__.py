@@ -6,9 +6,10 @@ them. The two take turns, and times are medians. A command that changes containe
 it has exited and the site serves. `floor_s` is the time in which Python only imports gRPC and
 protobuf, which no command can beat.
 
-The part `distance` runs dray alone, with 30 services. It derives a command's round trips from how
-much longer it takes through a proxy that adds 100 ms to each, including the handshake of TCP.
-Exits with 1 if a command misses its target.
+The part `compose` measures `dray compose`, and `short` and `long` dray's own commands. The part
+`distance` runs dray alone, with 30 services. It derives a command's round trips from how much
+longer it takes through a proxy that adds 100 ms to each, including the handshake of TCP.
+Exits with 1 if a command of `dray compose` misses its target.
 """
 
 from __future__ import annotations
@@ -29,20 +30,14 @@ from benchmarks.support.provenance import about
 from tests.compatibility.mixed_cluster import ROOT
 from tests.lab import upstream
 
-PARTS: Final = ("short", "long", "distance")
+PARTS: Final = ("compose", "short", "long", "distance")
 TIMEOUT_S: Final = 1800.0
-# The longest time that dray may take: a multiple of Compose's time, plus seconds.
+# The longest time that `dray compose` may take: a multiple of Compose's time, plus seconds.
 TARGETS: Final = {
-    "first up": (1.6, 0),
-    "ps": (2.5, 0),
-    "logs web": (3, 0),
-    "exec web true": (2, 0),
-    "run --rm web true": (2.5, 0),
-    "unchanged up": (6, 0),
-    "up with a new variable": (1, 6),
-    "restart": (4, 0),
-    "restart --in-place web": (1.5, 0),
-    "stop and start": (1.5, 0),
+    **dict.fromkeys(("ps", "logs web", "exec web true", "run --rm web true"), (1, 0.3)),
+    "unchanged up": (1, 0.3),
+    "first up": (1.5, 0.5),
+    "restart": (1.5, 0.5),
 }
 
 
@@ -71,13 +66,11 @@ def install_wheel(directory: Path) -> Path:
 
 
 def add_targets(rows: dict[str, dict[str, float]]) -> bool:
-    """Add the ratio and the target to each row; return whether all targets are met."""
+    """Add its target to each row of `dray compose`; return whether all targets are met."""
     for name, row in rows.items():
-        row["ratio"] = round(row["dray_s"] / row["compose_s"], 2)
-        if name in TARGETS:
-            factor, extra_s = TARGETS[name]
-            row["target_s"] = round(factor * row["compose_s"] + extra_s, 3)
-    return all(row["dray_s"] <= row.get("target_s", TIMEOUT_S) for row in rows.values())
+        factor, extra_s = TARGETS[name]
+        row["target_s"] = round(factor * row["compose_s"] + extra_s, 3)
+    return all(row["dray_s"] <= row["target_s"] for row in rows.values())
 
 
 def main() -> int:
@@ -102,7 +95,9 @@ def main() -> int:
                 timeout_s=TIMEOUT_S,
             )
     result |= json.loads(done.stdout)
-    result["meets_targets"] = add_targets(result["rows"])
+    for row in (*result["rows"].values(), *result["compose_rows"].values()):
+        row["ratio"] = round(row["dray_s"] / row["compose_s"], 2)
+    result["meets_targets"] = add_targets(result["compose_rows"])
     print(json.dumps(result, indent=2))
     return int(not result["meets_targets"])
 

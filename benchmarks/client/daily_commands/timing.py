@@ -20,6 +20,7 @@ from typing import Final
 TIMEOUT_S: Final = 180.0
 POLL_S: Final = 0.05
 SETTLE_S: Final = 10.0  # a new cluster is still adding members to etcd
+MONITOR_S: Final = 6.0  # the cluster still watches a new service after `dray compose up -d`
 ROUND_TRIP_S: Final = 0.1
 API_PORT: Final = 7400
 SERVICES: Final = 30
@@ -37,7 +38,7 @@ FLOOR_PROGRAM: Final = "import grpc.aio, google.protobuf.descriptor_pool, os; os
 
 @dataclass(frozen=True, slots=True)
 class Tool:
-    """dray or Compose, with the address at which it publishes the site."""
+    """dray, `dray compose` or Compose, with the address at which it publishes the site."""
 
     command: Sequence[str]
     host: str
@@ -76,11 +77,17 @@ class Tool:
         sys.exit(f"the site does not serve after {self.command[0]} {commands}")
 
 
-def time_in_turns(tools: dict[str, Tool], step: Callable[[Tool], None], turns: int) -> dict:
-    """Return the median time of a step with each tool."""
+def time_in_turns(
+    tools: dict[str, Tool],
+    step: Callable[[Tool], None],
+    turns: int,
+    prepare: Callable[[Tool], None] = lambda _: None,
+) -> dict:
+    """Return the median time of a step with each tool; `prepare` is not timed."""
     times_s: dict[str, list[float]] = {name: [] for name in tools}
     for _ in range(turns):
         for name, tool in tools.items():
+            prepare(tool)
             began_s = time.monotonic()
             step(tool)
             times_s[name].append(time.monotonic() - began_s)
@@ -107,6 +114,26 @@ def time_long_commands(tools: dict[str, Tool]) -> dict:
         "stop and start": lambda tool: tool.change("stop", "start"),
     }
     return {name: time_in_turns(tools, step, LONG_TURNS) for name, step in steps.items()}
+
+
+def deploy_first(tool: Tool) -> None:
+    """Deploy the site, and wait until it has set up its database."""
+    tool.change("up", path="/setup")
+
+
+def time_compose_commands(tools: dict[str, Tool]) -> dict:
+    """Return a row for each command that has a target, and remove the site afterwards."""
+
+    def remove(tool: Tool) -> None:
+        tool.run("down", "--volumes")
+
+    rows = {"first up": time_in_turns(tools, deploy_first, LONG_TURNS, remove)}
+    time.sleep(MONITOR_S)
+    rows |= time_short_commands(tools)
+    rows["restart"] = time_in_turns(tools, lambda tool: tool.change("restart"), LONG_TURNS)
+    for tool in tools.values():
+        remove(tool)
+    return rows
 
 
 async def relay_with_delay(
@@ -165,12 +192,17 @@ def main() -> None:
         "compose_s": Tool([compose, "-p", "peer"], host, 8081, is_compose=True),
     }
     time.sleep(SETTLE_S)
-    rows = {"first up": time_in_turns(tools, lambda tool: tool.change("up", path="/setup"), 1)}
+    rows, compose_rows = {}, {}
+    if "compose" in parts:
+        translated = Tool([dray, "compose", "-p", "scripted"], host, 8082, is_compose=True)
+        compose_rows = time_compose_commands({**tools, "dray_s": translated})
+    if {"short", "long"} & set(parts):
+        rows["first up"] = time_in_turns(tools, deploy_first, 1)
     rows |= time_short_commands(tools) if "short" in parts else {}
     rows |= time_long_commands(tools) if "long" in parts else {}
     python = Tool([str(Path(dray).with_name("python")), "-c"], host, 0)
     floor = time_in_turns({"floor_s": python}, lambda tool: tool.run(FLOOR_PROGRAM), turns=15)
-    result = {"rows": rows, **floor}
+    result = {"rows": rows, "compose_rows": compose_rows, **floor}
     if "distance" in parts:
         result["distance"] = count_round_trips(Path(directory, "large"), dray, host, image)
     print(json.dumps(result))
