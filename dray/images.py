@@ -105,6 +105,13 @@ def is_sent(reference: str) -> bool:
     return _UPLOADED_TAG_PATTERN.search(reference) is not None
 
 
+def strip_content_tag(reference: str) -> str:
+    """Return an uploaded or imported image's name in its file; any other reference unchanged."""
+    if not is_sent(reference):
+        return reference
+    return re.sub(r"(:|-compose-|-)dray-[0-9a-f]{12}$", "", reference)
+
+
 def is_imported(reference: str) -> bool:
     """Return whether `imported_reference` has made a reference; `is_sent` then holds too."""
     return is_sent(reference) and reference[:-12].endswith("-compose-dray-")

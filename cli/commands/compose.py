@@ -52,6 +52,12 @@ _LISTINGS: Final = {
     "top": ("resources", "print_processes"),
 }
 _COMMANDS: Final = sorted((*_SHARED_COMMANDS, *_LISTINGS, "scale", "version"))
+# Compose accepts these flags, which have no effect on BuildKit or on a cluster.
+_IGNORED_SWITCHES: Final = {
+    "build": ("--parallel", "--compress", "--force-rm", "--no-rm"),
+    "up": ("--menu",),
+    "watch": ("--prune",),
+}
 # These print only progress, which Compose writes to standard error.
 _PROGRESS_COMMANDS: Final = frozenset({"create", "down", "kill", "restart", "rm", "start", "stop"})
 
@@ -75,6 +81,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--parallel", type=int, metavar="N", help="no effect")
     hidden = argparse.SUPPRESS  # Compose has deprecated these
     parser.add_argument("--verbose", action="store_true", help=hidden)
+    parser.add_argument("-v", "--version", dest="asks_version", action="store_true", help=hidden)
+    parser.add_argument("--workdir", dest="project_directory", default=hidden, help=hidden)
     parser.add_argument(
         "--no-ansi", dest="ansi", action="store_const", const="never", default=hidden, help=hidden
     )
@@ -100,7 +108,8 @@ def run(args: argparse.Namespace, context: Context) -> int:
 
 
 def _run_command(args: argparse.Namespace, context: Context) -> int:
-    verb = {"convert": "config", None: "help"}.get(args.compose_verb, args.compose_verb)
+    default = "version" if args.asks_version else "help"
+    verb = {"convert": "config", None: default}.get(args.compose_verb, args.compose_verb)
     if verb == "help":
         from dray.cli.parser.builder import build_parser
 
@@ -118,6 +127,7 @@ def _run_command(args: argparse.Namespace, context: Context) -> int:
     settings = replace(
         context.settings,
         output_format=OutputFormat(form) if form else None,
+        progress=getattr(args, "progress", None) or context.settings.progress,
         is_color=context.is_color and not getattr(args, "no_color", False),
     )
     is_background = verb == "up" and (args.detach or args.wait or args.no_start)
@@ -134,6 +144,7 @@ def _find_function(verb: str) -> Callable[[argparse.Namespace, Context], int]:
         function = getattr(importlib.import_module(f"dray.cli.workflows.listings.{module}"), name)
         return function
     own = {
+        "build": _build,
         "create": _create,
         "run": _run_service,
         "scale": _scale,
@@ -170,15 +181,22 @@ def _adapt_flags(verb: str, parser: argparse.ArgumentParser) -> None:
             help="as -t",
         )
     parser.set_defaults(timeout=WAIT_TIMEOUT_S)
+    for flag in _IGNORED_SWITCHES.get(verb, ()):
+        parser.add_argument(flag, dest="is_ignored", action="store_true", help="no effect")
     match verb:
-        case "up" | "scale":
-            parser.add_argument("--menu", action="store_true", help="no effect")
+        case "build":
+            parser.add_argument("--builder", metavar="NAME", help="as $BUILDX_BUILDER")
+            parser.add_argument("-m", "--memory", metavar="BYTES", help="no effect")
+            text = "as before the command"
+            parser.add_argument("--progress", metavar="MODE", default=argparse.SUPPRESS, help=text)
+        case "down":
+            parser.add_argument("--volume", dest="volumes", action="store_true", help="as -v")
         case "restart":
             parser.set_defaults(in_place=True)
         case "run":
-            parser.add_argument(
-                "-p", dest="publish", action="append", default=[], help="as --publish"
-            )
+            for flag, name in (("-p", "publish"), ("--volumes", "volumes"), ("--labels", "labels")):
+                text = f"as --{name.removesuffix('s')}"
+                parser.add_argument(flag, dest=name, action="append", default=[], help=text)
             parser.set_defaults(may_be_port=False)
         case "events":
             parser.add_argument("--json", action="store_true", help="print JSON objects")
@@ -206,6 +224,16 @@ def _translate_pull(args: argparse.Namespace) -> None:
     # Nodes always pull an image that they lack, so `never` can only keep the deployed ones.
     args.build |= args.pull == "build"
     args.pull = {"never": "missing", "policy": "", "build": ""}.get(args.pull, args.pull)
+
+
+def _build(args: argparse.Namespace, context: Context) -> int:
+    args.quiet |= context.settings.progress == "quiet"
+    if args.builder:
+        environment = {**dict(context.settings.environment), "BUILDX_BUILDER": args.builder}
+        settings = replace(context.settings, environment=tuple(environment.items()))
+        context = Context(settings, context.out, context.err)
+    status: int = import_command("build").run(args, context)
+    return status
 
 
 def _create(args: argparse.Namespace, context: Context) -> int:

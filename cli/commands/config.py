@@ -13,12 +13,18 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.base.arguments import add_compose_flags, add_format_flag, select_files
+from dray.cli.base.arguments import (
+    add_compose_flags,
+    add_format_flag,
+    has_compose_meaning,
+    select_files,
+)
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.base.settings import OutputFormat
 from dray.cli.workflows.compose.config_filter import (
     drop_unused_resources,
+    order_by_dependencies,
     select_services,
     shape_for_output,
 )
@@ -263,7 +269,8 @@ def _print_refusals(refused: Iterable[Problem], context: Context) -> None:
 
 def _print_config(config: Mapping[str, Any], args: argparse.Namespace, context: Context) -> None:
     if args.services:
-        _print_lines(context, sorted(config["services"]))
+        order = order_by_dependencies if has_compose_meaning(args) else sorted
+        _print_lines(context, order(config["services"]))
     elif args.images:
         name = config["name"]
         services = config["services"].items()

@@ -17,7 +17,7 @@ from dray.cli.workflows.compose.deployed_comparison import (
     load_local_project,
     warn_about_unselected,
 )
-from dray.cli.workflows.services.remove import remove_services_and_wait
+from dray.cli.workflows.services.remove import remove_services_and_wait, wait_for_local_removal
 from dray.cli.workflows.services.selection import fetch_services, select_services
 from dray.errors import DrayError, NotFound
 
@@ -134,6 +134,8 @@ async def _remove_project_or_services(
                 client, args, context, project, write, selection, flags=flags
             )
         status = status or await check_tasks_stopped(client, context, tasks)
+        if has_compose_meaning(args) and not (status or args.detach):
+            await wait_for_local_removal(context, project, names)
         if not (status or args.volumes):
             await note_kept_anonymous_volumes(client, context.warn, tasks)
         hook_status = await hooks.report(context, names or None)

@@ -145,11 +145,12 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
     from dray.cli.views.log_lines import LogLineFormatter
 
     is_color = context.is_color and (context.out.isatty() or context.settings.ansi == "always")
+    names: dict[str, str] = {}
     printer = LogLineFormatter(
         has_prefix=not args.no_log_prefix,
         has_time=args.timestamps,
         is_color=is_color,
-        is_compose=has_compose_meaning(args),
+        container_names=names if has_compose_meaning(args) else None,
     )
     has_defaults = not (args.tail or args.since is not None or query.follow or query.has_filter)
     line_counts: Counter[tuple[object, str]] = Counter()  # by slot and task
@@ -158,7 +159,7 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
     async with contextlib.aclosing(stream.read(query)) as received:
         batches = received if query.previous else _drop_one_offs(received, context, query, declared)
         if has_compose_meaning(args) and not (query.previous or query.revision):
-            batches = _drop_replaced(batches, context, query.project)
+            batches = _drop_replaced(batches, context, query.project, names)
         async for lines in batches:
             printer.widen_prefix(lines)
             get_raw_stream(context.out).writelines(printer.format_line(line) for line in lines)
@@ -202,15 +203,26 @@ async def _drop_one_offs(
 
 
 async def _drop_replaced(
-    batches: AsyncIterator[tuple[LogLine, ...]], context: Context, project: str
+    batches: AsyncIterator[tuple[LogLine, ...]],
+    context: Context,
+    project: str,
+    names: dict[str, str],
 ) -> AsyncIterator[tuple[LogLine, ...]]:
-    """Yield the lines, except those of a replica's earlier containers, which Compose has lost."""
+    """Yield the lines, except those of a replica's earlier containers, which Compose has lost.
+
+    Args:
+        names: Gets the `container_name` of each service, before the first line.
+    """
     from dray.cli.base.connection import open_client
     from dray.cli.views.compose.containers import index_by_slot
     from dray.cli.workflows.listings.containers import fetch_containers
 
     async with open_client(context) as client:
-        current = index_by_slot(await fetch_containers(client, project))
+        containers = await fetch_containers(client, project)
+    current = index_by_slot(containers)
+    names.update(
+        (item.record.spec.name, item.record.spec.task.container_name) for item in containers
+    )
 
     def is_current(line: LogLine) -> bool:
         container = current.get(line.slot) if line.slot else None

@@ -71,7 +71,7 @@ async def _select_removable(
 async def _remove(
     client: Client, args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
-    from dray.cli.workflows.services.remove import remove_services_and_wait
+    from dray.cli.workflows.services.remove import remove_services_and_wait, wait_for_local_removal
     from dray.cli.workflows.storage.service_data import find_owner, find_volumes, remove_volumes
     from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
 
@@ -83,4 +83,5 @@ async def _remove(
     status = status or await check_tasks_stopped(client, context, tasks)
     if not status:
         await remove_volumes(client, context, volumes)
+        await wait_for_local_removal(context, project, names)
     return status

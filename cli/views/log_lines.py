@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import codecs
 import zlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dray.cli.views.text import format_timestamp
@@ -59,10 +59,21 @@ class LogLineFormatter:
     """Formats log lines, each prefixed with its slot in a colour that is stable per slot."""
 
     def __init__(
-        self, *, has_prefix: bool, has_time: bool, is_color: bool, is_compose: bool = False
+        self,
+        *,
+        has_prefix: bool,
+        has_time: bool,
+        is_color: bool,
+        container_names: Mapping[str, str] | None = None,
     ) -> None:
-        """Choose what comes before a line; with `is_compose`, it is written as Compose does."""
-        self._is_compose = is_compose
+        """Choose what comes before a line.
+
+        Args:
+            container_names: The `container_name` of the services that have one, if the prefix and
+                the time are to be written as Compose does. The caller may add to it later.
+        """
+        self._is_compose = is_compose = container_names is not None
+        self._container_names = {} if container_names is None else container_names
         self._shows_prefix = has_prefix
         self._shows_timestamps = has_time
         self._is_color = is_color
@@ -74,7 +85,13 @@ class LogLineFormatter:
 
     def widen_prefix(self, lines: Iterable[LogLine]) -> None:
         """Make the prefix as wide as the longest name of these lines, so that they line up."""
-        self._prefix_width = max([self._prefix_width, *(len(_name_source(line)) for line in lines)])
+        self._prefix_width = max([self._prefix_width, *(len(self._name(line)) for line in lines)])
+
+    def _name(self, line: LogLine) -> str:
+        if not (self._is_compose and line.slot):
+            return _name_source(line)
+        service, number = line.slot.service, line.slot.slot
+        return (number == 1 and self._container_names.get(service)) or f"{service}-{number}"
 
     def format_line(self, line: LogLine) -> str:
         """Format a line; the parts of one long line are joined.
@@ -94,11 +111,9 @@ class LogLineFormatter:
     def _format_prefix(self, line: LogLine) -> str:
         head = ""
         if self._shows_prefix:
-            name = _name_source(line)
+            name = self._name(line)
             self._prefix_width = max(self._prefix_width, len(name))
-            head = f"{name:<{self._prefix_width}} | "
-            if self._is_compose:
-                head = f"{'-'.join(name.rsplit('.', 1)):<{self._prefix_width}}  | "
+            head = f"{name:<{self._prefix_width + self._is_compose}} | "
             if self._is_color:
                 color = _PREFIX_ANSI_COLORS[zlib.crc32(name.encode()) % len(_PREFIX_ANSI_COLORS)]
                 head = f"\x1b[{color}m{head}\x1b[0m"

@@ -46,6 +46,7 @@ from dray.deploy.recreation import (
     force_replacement,
     hold_idle_services,
     keep_deployed_services,
+    list_scaled_up,
     list_stale_file_warnings,
     omit_files_of_others,
 )
@@ -430,12 +431,18 @@ class Deployment:
             return
         project = omit_files_of_others(self.loaded.project, others)
         if self._options.no_recreate:
-            project = await _keep_containers(client, project)
+            project = await _keep_containers(client, project, self._list_scaled_up())
         elif self._directories is not None:
             rerun = {*rerun, *self._directories.list_outdated_services()}
         if not self._recreates_all:
             project = force_replacement(project, self._deployed, {*self._recreated, *rerun})
         self.loaded = dataclasses.replace(self.loaded, project=project)
+
+    def _list_scaled_up(self) -> set[str]:
+        """Return the services that are updated despite `--no-recreate`."""
+        if self._deployed is None or not self._options.has_compose_meaning:
+            return set()
+        return list_scaled_up(self._deployed.services, self._options.scale)
 
     async def _pin_images(
         self, client: Client, stored: Mapping[str, ServiceSpec], credentials: Mapping[str, bytes]
@@ -445,7 +452,8 @@ class Deployment:
         has_tags = any(map(follows_tag, project.services))
         pins = await fetch_tag_pins(client, project.name) if has_tags else ()
         if options.no_recreate:  # a pull goes on waiting for the deployed services
-            pins = tuple(pin for pin in pins if pin.service not in stored)
+            kept = stored.keys() - self._list_scaled_up()
+            pins = tuple(pin for pin in pins if pin.service not in kept)
         project = await pin_images(
             client,
             project,
@@ -458,7 +466,14 @@ class Deployment:
         )
         tags = ProjectTags(pins, stored)
         if not options.no_recreate and options.pull != "always":
-            project = await follow_docker_pulls(client, project, tags, credentials, self.notices)
+            project = await follow_docker_pulls(
+                client,
+                project,
+                tags,
+                credentials,
+                self.notices,
+                on_any_cluster=options.has_compose_meaning,
+            )
         self._moved_tags = tags.find_moved_tags(project.services) if pins else {}
         return project
 
@@ -551,14 +566,16 @@ class Deployment:
         return await write(dry_run=options.dry_run)
 
 
-async def _keep_containers(client: Client, project: ProjectSpec) -> ProjectSpec:
+async def _keep_containers(
+    client: Client, project: ProjectSpec, updated: Collection[str]
+) -> ProjectSpec:
     """Return the project for `--no-recreate`; refuse it if it still replaces a running task."""
     project = keep_deployed_services(
-        project, (await client.get_project(project.name)).spec or project
+        project, (await client.get_project(project.name)).spec or project, updated
     )
     plan = await client.apply_project(project, Write(dry_run=True), resolves_directories=True)
     tasks = (await client.list_tasks(project.name)).tasks
-    active = {task.slot.service for task in tasks if not has_ended(task)}
+    active = {task.slot.service for task in tasks if not has_ended(task)}.difference(updated)
     for change in plan.services:
         if change.kind is ChangeKind.REPLACED and change.service in active:
             cause = (

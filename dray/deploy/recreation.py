@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from dray.cluster.litter import is_copied_litter
@@ -25,9 +25,21 @@ def force_replacement(
     return replace(project, services=services)
 
 
-def keep_deployed_services(project: ProjectSpec, deployed: ProjectSpec) -> ProjectSpec:
-    """Return a project whose deployed services change nothing but their number of replicas."""
-    stored = {old.name: _omit_absent_litter(old, project) for old in deployed.services}
+def list_scaled_up(deployed: Iterable[ServiceSpec], replicas: Mapping[str, int]) -> set[str]:
+    """Return the running services that would get more replicas.
+
+    Under Compose, the added ones have the new definition even with `--no-recreate`, which scripts
+    use to deploy a release beside the old one. Keeping the definition would deploy nothing.
+    """
+    return {spec.name for spec in deployed if 0 < spec.mode.replicas < replicas.get(spec.name, 0)}
+
+
+def keep_deployed_services(
+    project: ProjectSpec, deployed: ProjectSpec, updated: Collection[str] = ()
+) -> ProjectSpec:
+    """Return a project whose deployed services, except `updated`, change only their replicas."""
+    kept = (old for old in deployed.services if old.name not in updated)
+    stored = {old.name: _omit_absent_litter(old, project) for old in kept}
     services = []
     for spec in project.services:
         old = stored.get(spec.name, spec)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.compose.formats import Row, format_duration
 from dray.cli.views.tasks import to_docker_state
-from dray.images import abbreviate_digests
+from dray.images import abbreviate_digests, strip_content_tag
 from dray.names import job_of_run
 
 if TYPE_CHECKING:
@@ -69,6 +69,11 @@ class Container:
         return (self.number == 1 and spec.task.container_name) or (
             f"{project}-{spec.name}-{self.number}"
         )
+
+    @property
+    def image(self) -> str:
+        """Its image, as the Compose file names it."""
+        return strip_content_tag(self.record.spec.task.container.image.reference)
 
     @property
     def container_id(self) -> str:
@@ -141,8 +146,8 @@ def build_ps_row(container: Container, now_s: float, *, is_truncated: bool) -> R
         "ExitCode": _find_exit_code(container),
         "Health": _find_health(container),
         "ID": container.container_id[: SHORT_ID_LENGTH if is_truncated else None],
-        "Image": abbreviate_digests(spec.task.container.image.reference),
-        "Labels": ",".join(f"{name}={value}" for name, value in spec.task.container.labels),
+        "Image": abbreviate_digests(container.image),
+        "Labels": ",".join(f"{name}={value}" for name, value in _list_labels(container)),
         "LocalVolumes": str(sum(mount.kind.name == "VOLUME" for mount in mounts)),
         "Mounts": ",".join(filter(None, sources)),
         "Name": container.name,
@@ -157,6 +162,18 @@ def build_ps_row(container: Container, now_s: float, *, is_truncated: bool) -> R
         "State": container.state,
         "Status": _describe_status(container, now_s),
     }
+
+
+def _list_labels(container: Container) -> list[tuple[str, str]]:
+    """Return its labels, with those by which scripts tell Compose's containers apart."""
+    own = {
+        "container-number": str(container.number),
+        "oneoff": str(container.is_one_off),
+        "project": container.record.project,
+        "service": container.service,
+    }
+    labels = container.record.spec.task.container.labels
+    return [*labels, *((f"com.docker.compose.{key}", value) for key, value in own.items())]
 
 
 def _shorten(text: str, length_max: int) -> str:

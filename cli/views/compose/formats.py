@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 Row: TypeAlias = Mapping[str, Any]
 
 _FIELD: Final = re.compile(r"\{\{\.(\w+)\}\}")
+_LABEL_CALL: Final = re.compile(r'\.Label(?=\s+["`])')  # the templates have no methods
 _PAD_COLUMNS_MAX: Final = 1_000
 # Up to how many seconds a duration is written in a unit, and the seconds of that unit.
 _DURATION_UNITS: Final = (
@@ -90,6 +91,14 @@ def format_rows(rows: Sequence[Row], form: str, table: str, headings: Row) -> li
     return align_columns([line.split("\t") for line in lines], width_min=10)
 
 
+class _StructList(dict[Any, Any]):
+    """A list for `range` and `json`; the templates iterate only over maps."""
+
+    def __init__(self, rows: Sequence[Row], structs: Sequence[Value]) -> None:
+        super().__init__(enumerate(structs))
+        self.rows = rows
+
+
 def _render(text: str, rows: Sequence[Row]) -> list[str]:
     from dray.templates.execute import render_template
     from dray.templates.functions import BUILTIN_FUNCTIONS, StructValue, format_value
@@ -97,7 +106,19 @@ def _render(text: str, rows: Sequence[Row]) -> list[str]:
 
     def to_json(*values: Value) -> str:
         (value,) = _check_count(values, 1)
+        if isinstance(value, _StructList):
+            return dump_json(value.rows)
         return dump_json(dict(sorted(row.items())) if isinstance(value, StructValue) else value)
+
+    def find_label(*values: Value) -> str:
+        (name,) = _check_count(values, 1)
+        pairs = (pair.partition("=") for pair in row.get("Labels", "").split(","))
+        return next((value for key, _, value in pairs if key == name), "")
+
+    def convert(value: Any) -> Value:
+        if isinstance(value, list):
+            return _StructList(value, [StructValue(**item) for item in value])
+        return value if isinstance(value, str | int) else dump_json(value)
 
     def truncate(*values: Value) -> str:
         value, length = _check_count(values, 2)
@@ -119,13 +140,14 @@ def _render(text: str, rows: Sequence[Row]) -> list[str]:
         return value
 
     functions: dict[str, Any] = {"json": to_json, "truncate": truncate, "pad": pad}
+    functions["label"] = find_label
     functions["lower"] = lambda *values: format_value(_check_count(values, 1)[0]).lower()
     functions["upper"] = lambda *values: format_value(_check_count(values, 1)[0]).upper()
     lines = []
     try:
-        template = parse(text, {*BUILTIN_FUNCTIONS, *functions})
+        template = parse(_LABEL_CALL.sub("label", text), {*BUILTIN_FUNCTIONS, *functions})
         for row in rows:
-            fields = {k: v if isinstance(v, str | int) else dump_json(v) for k, v in row.items()}
+            fields = {key: convert(value) for key, value in row.items()}
             lines.append(render_template(template, StructValue(**fields), functions))
     except TemplateError as error:
         raise UsageError(f"--format: {error.message}", hint=error.hint) from error

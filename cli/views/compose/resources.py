@@ -71,7 +71,7 @@ def find_image(container: Container, images: Iterable[StoredImage]) -> StoredIma
 
 def build_image_row(container: Container, image: StoredImage, platform: str) -> Row:
     """Return the fields of `docker compose images`."""
-    reference = full_name(container.record.spec.task.container.image.reference.partition("@")[0])
+    reference = full_name(container.image.partition("@")[0])
     repository, _, tag = reference.rpartition(":")
     created = datetime.datetime.fromtimestamp(image.created_unix_s, datetime.UTC)
     return {

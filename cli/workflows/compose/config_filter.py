@@ -26,6 +26,17 @@ def select_services(config: Mapping[str, Any], names: Sequence[str]) -> dict[str
     return {**config, "services": {name: services[name] for name in sorted(selected)}}
 
 
+def order_by_dependencies(services: Mapping[str, Any]) -> list[str]:
+    """Return the names of services as Compose lists them: each after those that it depends on."""
+    import graphlib
+
+    graph = {name: sorted(services[name].get("depends_on") or ()) for name in sorted(services)}
+    try:
+        return [name for name in graphlib.TopologicalSorter(graph).static_order() if name in graph]
+    except graphlib.CycleError:  # a file for Swarm may have one
+        return list(graph)
+
+
 def drop_unused_resources(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return a config without the networks, volumes, configs and secrets that no service uses.
 

@@ -44,12 +44,13 @@ class Foreground:
         self._client, self._context, self._args = client, context, args
         self._project = loaded.project.name
         attached, self._policy = _select_services(args, loaded)
+        names = {spec.name: spec.task.container_name for spec in loaded.project.services}
         formatter = partial(
             LogLineFormatter,
             has_prefix=not args.no_log_prefix,
             has_time=args.timestamps,
             is_color=context.is_color and context.out.isatty(),
-            is_compose=has_compose_meaning(args),
+            container_names=names if has_compose_meaning(args) else None,
         )
         self._logs = LogPrinter(client, context, LogQuery(self._project, attached), formatter)
         self._earlier: Sequence[Task] = ()

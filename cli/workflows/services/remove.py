@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.exit_status import ExitCode
 from dray.errors import NotFound, Unimplemented
@@ -12,6 +12,9 @@ from dray.wire_versions import WireMinor
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
     from dray.client import Client, Write
+
+LOCAL_REMOVAL_TIMEOUT_S: Final = 15.0
+_POLL_INTERVAL_S: Final = 0.1
 
 
 async def remove_services(
@@ -70,3 +73,37 @@ async def remove_services_and_wait(
         return ExitCode.TIMED_OUT
     print(f"{names}: removed", file=context.out)
     return ExitCode.CONVERGED
+
+
+async def wait_for_local_removal(context: Context, project: str, services: Sequence[str]) -> None:
+    """Wait until this host's engine has no stopped container of removed services; none: of all.
+
+    A node removes them after the cluster has forgotten their tasks. A script may go on with
+    `docker rmi` or `docker run --name`, which such a container would block.
+    """
+    import asyncio
+
+    from dray.clock import SystemClock
+    from dray.utils.polling import poll
+
+    if not dict(context.settings.environment).get("DOCKER_HOST", "unix:").startswith("unix:"):
+        return
+    async for _ in poll(SystemClock(), _POLL_INTERVAL_S, LOCAL_REMOVAL_TIMEOUT_S):
+        stopped = await asyncio.to_thread(_list_stopped_local_services, project)
+        if not (left := stopped.intersection(services) if services else stopped):
+            return
+    context.warn(f"warning: this host still has stopped containers of {', '.join(sorted(left))}")
+
+
+def _list_stopped_local_services(project: str) -> set[str]:
+    """Return the services with stopped containers here; none if the engine cannot be asked."""
+    from dray.utils.programs import run_program
+
+    filters = (f"label=dray.project={project}", "status=exited", "status=removing")
+    command = ["docker", "ps", "--all", '--format={{.Label "dray.service"}}']
+    command += [f"--filter={text}" for text in filters]
+    try:
+        result = run_program(command, timeout_s=LOCAL_REMOVAL_TIMEOUT_S, check=True)
+    except OSError:  # this host may be only a client
+        return set()
+    return set(result.text.split())

@@ -1,7 +1,8 @@
 """Notices a `docker pull` on the node where a deployment runs.
 
 With one node, that node's tag counts as it does under Compose. With several, one node's tag says
-nothing about the others, and another project may have set it, so the user is only told.
+nothing about the others, and another project may have set it, so the user is only told. Scripts
+for Compose mean that tag, so `dray compose` takes it on any cluster.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ async def follow_docker_pulls(
     tags: ProjectTags,
     credentials: Mapping[str, bytes],
     notices: NoticeLog,
+    *,
+    on_any_cluster: bool = False,
 ) -> ProjectSpec:
     """Return a pinned project with the images that were pulled on this host, if it takes them."""
     pinned = [spec for spec in project.services if follows_tag(spec) and spec.image_pin]
@@ -53,7 +56,8 @@ async def follow_docker_pulls(
     candidates = [
         tag
         for tag, notice in others.items()
-        if facts.has_one_node and notices.is_new(notice) and tags.list_known_digests(tag)
+        if on_any_cluster or facts.has_one_node
+        if notices.is_new(notice) and tags.list_known_digests(tag)
     ]
     pins: dict[str, ImagePin] = {}
     for tag, newest in (await collector.inspect_registry_images([node], candidates)).items():

@@ -14,10 +14,11 @@ from dray.cli.views.compose.events import EventTracker
 from dray.cli.views.compose.formats import format_duration, format_rows, format_size
 from dray.compose import Build
 from dray.deploy.images.build_command import make_build_command, override_build
-from dray.deploy.recreation import hold_idle_services
+from dray.deploy.recreation import hold_idle_services, keep_deployed_services, list_scaled_up
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.rollout.starts import StartTracker
 from dray.errors import UsageError
+from dray.images import imported_reference, sent_reference, strip_content_tag
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -55,6 +56,9 @@ def a_task_view(service="web", state=SlotState.RUNNING, attempt=AttemptState.RUN
         ("ps --orphans=0 --format json", {"with_orphans": False, "template": "json"}),
         ("rm -sfv web", {"stop": True, "force": True, "volumes": True}),
         ("restart", {"in_place": True}),
+        ("build --parallel --force-rm -m 1g --progress plain web", {"services": ["web"]}),
+        ("down --volume", {"volumes": True}),
+        ("run --volumes a:/a -v b:/b web", {"volumes": ["a:/a", "b:/b"]}),
     ],
 )
 def test_flags_have_the_spelling_and_meaning_of_compose(line, expected):
@@ -161,6 +165,10 @@ def test_ps_applies_dockers_formats():
         "web       " + "1" * 12,
     ]
     assert show("{{json .}}") == show("json")
+    assert show('{{.Label "com.docker.compose.service"}}{{.Label "absent"}}') == ["db", "web"]
+    rows[1] |= {"Publishers": [{"TargetPort": 80}, {"TargetPort": 443}]}
+    assert show("{{range .Publishers}}{{.TargetPort}} {{end}}") == ["", "80 443 "]
+    assert show("{{json .Publishers}}")[1] == '[{"TargetPort":80},{"TargetPort":443}]'
     assert json.loads(show("json")[1])["Health"] == "healthy"
     assert show("")[0].split() == [
         "NAME",
@@ -211,6 +219,25 @@ def test_no_start_holds_only_the_services_that_do_not_run():
     held, replicas = hold_idle_services(project, ProjectSpec("shop", (a_service("db"),)))
     assert {spec.name: spec.mode.replicas for spec in held.services} == {"db": 1, "web": 0}
     assert replicas == {"web": 3}
+
+
+def test_no_recreate_updates_a_service_that_gets_more_replicas():
+    """Scripts start the next release that way; a stopped or shrinking service is kept."""
+    counts = {"web": 1, "db": 1, "idle": 0, "worker": 3}
+    deployed = ProjectSpec("shop", tuple(a_service(n, replicas=c) for n, c in counts.items()))
+    updated = list_scaled_up(deployed.services, {"web": 2, "idle": 1, "worker": 2})
+    needs = (Dependency("cache", DependencyCondition.STARTED),)
+    edited = ProjectSpec("shop", tuple(replace(s, depends_on=needs) for s in deployed.services))
+    kept = keep_deployed_services(edited, deployed, updated)
+    assert [spec.name for spec in kept.services if spec.depends_on] == ["web"]
+
+
+def test_images_have_the_names_of_the_file():
+    """Scripts pass them to `docker tag`."""
+    names = ["app", "app:1", "app:1-dray"]
+    for rename in (sent_reference, lambda name, _: name):
+        assert [strip_content_tag(rename(name, "a" * 64)) for name in names] == names
+    assert strip_content_tag(imported_reference("app:1", "a" * 64)) == "app:1"
 
 
 def test_the_ssh_flag_of_a_build_overrides_the_entry_of_the_same_id():
