@@ -196,9 +196,8 @@ def has_lost_rights(before: User, after: User) -> bool:
     """Return whether `before` has a right, project or allowance that `after` lacks."""
     if not RIGHTS_BY_ROLE[before.role] <= RIGHTS_BY_ROLE[after.role]:
         return True
-    if after.role is Role.TENANT and (
-        before.role is not Role.TENANT or not set(before.allowed) <= set(after.allowed)
-    ):
+    # Every other role has a right that a tenant lacks, so `before` is a tenant too.
+    if after.role is Role.TENANT and not set(before.allowed) <= set(after.allowed):
         return True  # such as a shell in a privileged container
     if not after.role.is_project_scoped or before.projects == after.projects:
         return False

@@ -11,7 +11,14 @@ from dray.access.identity import Identity, IdentityKind
 from dray.api.v1 import cluster_pb2
 from dray.cluster.docker_sockets import Access
 from dray.errors import PermissionDenied
-from dray.scheduler.access.core.permissions import Caller, may_change, may_see
+from dray.scheduler.access.core.permissions import (
+    Caller,
+    Right,
+    Rule,
+    authorize,
+    may_change,
+    may_see,
+)
 from dray.scheduler.api.service import add_cluster_service
 from dray.scheduler.features.ingress.feature import INGRESS
 from dray.scheduler.server import FEATURES
@@ -157,3 +164,12 @@ def test_a_refusal_names_the_permitted_roles():
     assert "ann is a viewer" in str(error)
     assert error.hint.endswith(": admin, operator")
     assert "ann is an operator" in str(find_refusal(log_in(Role.OPERATOR), "Exec"))
+
+
+def test_an_admin_may_enter_a_task_of_any_project():
+    """The call names only the task, which would not suffice for a deployer."""
+    admin = Caller(Identity(IdentityKind.USER, "root"), User("root", Role.ADMIN))
+    authorize(admin, Right.DEPLOY, Rule.NONE, "")
+    deployer = Caller(Identity(IdentityKind.USER, "ci"), User("ci", Role.DEPLOYER, ("*",)))
+    with pytest.raises(PermissionDenied):
+        authorize(deployer, Right.DEPLOY, Rule.NONE, "")

@@ -28,3 +28,9 @@ def test_only_a_demotion_counts_as_lost_rights(less, more):
     assert has_lost_rights(parse_user(more), parse_user(less))
     assert not has_lost_rights(parse_user(less), parse_user(more))
     assert not has_lost_rights(parse_user(less), parse_user(less))
+
+
+@pytest.mark.parametrize("role", [role for role in Role if role is not Role.TENANT])
+def test_becoming_a_tenant_always_loses_rights(role):
+    """The policy then applies, so a shell in a privileged container must end."""
+    assert has_lost_rights(User("eve", role, ("*",)), User("eve", Role.TENANT, ("*",)))

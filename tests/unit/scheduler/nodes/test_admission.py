@@ -189,3 +189,28 @@ def test_subnets_and_their_numbers_round_trip() -> None:
     for number in (0, 1, 17, 4095):
         assert subnet_number(cluster.range_cidr, subnet_of(cluster, number)) == number
     assert subnet_of(cluster, 0) == "10.192.0.0/23"
+
+
+def test_a_node_that_cannot_encrypt_is_admitted_until_the_cluster_sends_with_a_key() -> None:
+    """The record of an encryption that was switched off stays in the store."""
+    cluster = replace(CLUSTER, encryption=NetworkEncryption(3))
+    assert check_hello(replace(HELLO, wire_minor=10), cluster, EPOCH, "0.2.5") is None
+
+
+def test_a_node_cannot_give_itself_a_protected_label() -> None:
+    """Such a label may attract services with secrets."""
+    labels = string_map({"disk": "ssd", "trust.level": "high"})
+    hello = replace(HELLO, node=replace(HELLO.node, labels=labels))
+    snapshot = with_registered(1, cluster=replace(CLUSTER, protected_labels=("trust.*",)))
+    assert find_or_register(hello, snapshot, 0.0).record.labels == (("disk", "ssd"),)
+
+
+@pytest.mark.parametrize("has_authority", [False, True])
+def test_a_removal_on_record_counts_in_a_later_generation_too(has_authority: bool) -> None:
+    """The node then stops its tasks. Only with a CA does it need a token to return."""
+    hello = replace(HELLO, is_new=False, generation=1)
+    refused = find_or_register(
+        hello, with_registered(2), 0.0, has_authority=has_authority, was_removed=True
+    )
+    assert refused.reason is RefusedReason.REMOVED
+    assert ("--token" in refused.message) == has_authority
