@@ -40,7 +40,11 @@ if [ "$1" = docker-cli-plugin-metadata ]; then
     echo '{{"SchemaVersion": "0.1.0", "Vendor": "dray", "ShortDescription": "Docker Compose"}}'
     exit
 fi
-if [ -n "$real" ] && [ ! -d {records} ]; then exec "$real" "$@"; fi
+if [ -n "$real" ] && {{ [ "$1" = __complete ] || [ ! -d {records} ]; }}; then exec "$real" "$@"; fi
+if [ ! -x {python} ]; then
+    echo "dray: cannot run" {python}"; if dray is gone, delete" {records} >&2
+    exit 1
+fi
 exec {python} -I -m dray.cli.workflows.takeover.plugin {root} "$real" "$@"
 """
 
@@ -52,12 +56,14 @@ class ImportedProject:
     Attributes:
         directory: Its project directory under Compose; empty: unknown.
         engine_socket: The path of the engine that ran it.
+        node_id: This host's id in the cluster.
     """
 
     name: str
     cluster_id: str
     directory: str
     engine_socket: str
+    node_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,9 +103,10 @@ class ComposePlugin:
         for path in sorted(self._records.glob("*.json")):
             try:
                 stored = json.loads(path.read_bytes())
-                fields = (str(stored[key]) for key in ("cluster_id", "directory", "engine_socket"))
+                keys = ("cluster_id", "directory", "engine_socket", "node_id")
+                fields = (str(stored.get(key, "")) for key in keys)
                 projects.append(ImportedProject(path.stem, *fields))
-            except (ValueError, TypeError, KeyError):
+            except (ValueError, AttributeError):
                 projects.append(ImportedProject(path.stem, "", "", ""))
         return projects
 

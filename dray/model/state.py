@@ -203,6 +203,8 @@ class ProjectParts:
             Compose.
         import_node_id: The node on which the project was imported, and which stops Compose's
             containers of it.
+        import_directory: The project's directory under Compose; empty: unknown.
+        import_services: All services of an imported project, on whichever node they run.
     """
 
     project: str
@@ -219,6 +221,8 @@ class ProjectParts:
     imported_hostnames: StringMap = ()
     has_compose_names: bool = False
     import_node_id: NodeId | None = None
+    import_directory: str = ""
+    import_services: tuple[str, ...] = ()
 
     def get_imported_hostname(self, service: str, slot: int) -> str:
         """Return the host name of the Compose container that a slot has replaced, if it is kept."""

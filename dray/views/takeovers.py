@@ -182,6 +182,7 @@ class Takeover:
         has_compose_names: The project's containers get Compose's names. From `wire_minor` 20 on,
             like the next field.
         has_plugin: On its node, `docker compose` runs `dray compose` for the project.
+        directory: The project's directory under Compose; empty: unknown. From `wire_minor` 20 on.
     """
 
     project: str
@@ -201,6 +202,7 @@ class Takeover:
     hostnames: StringMap = ()
     has_compose_names: bool = False
     has_plugin: bool = False
+    directory: str = ""
 
     @property
     def is_running(self) -> bool:
@@ -391,7 +393,7 @@ class ComposeReport:
     """A part of a node's response to a `ComposeCommand`.
 
     Attributes:
-        projects: For LIST; at most 100.
+        projects: For LIST, at most 100; for INSPECT, in the last part.
         containers: For INSPECT.
         file: For READ; None: there is nothing at the path.
         plugin: For INSPECT, in the last part; a node before `wire_minor` 20 sends none.

@@ -13,6 +13,7 @@ import hashlib
 import json
 import os
 import shutil
+import signal
 import stat
 import sys
 from collections.abc import Mapping, Sequence
@@ -20,6 +21,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
+from dray.cli.workflows.takeover import plugin_process
 from dray.machine.compose_plugin import ComposePlugin, ImportedProject
 from dray.utils.memory_files import open_memory_file
 
@@ -28,6 +30,8 @@ _LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 # The flags with values that can come before the command, and that do not affect the choice.
 _OTHER_DOCKER_FLAGS: Final = ("-l", "--log-level", "--tlscacert", "--tlscert", "--tlskey")
 _OTHER_COMPOSE_FLAGS: Final = ("--profile", "--ansi", "--progress", "--parallel")
+_STOPPING_VERBS: Final = ("down", "kill", "rm", "stop")
+_LOCAL_VERBS: Final = ("", "config", "convert", "help", "version")
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -43,8 +47,12 @@ def main(arguments: Sequence[str]) -> int:
         if not real:
             sys.stderr.write("dray: this project was not imported, and Compose is not installed\n")
             return 1
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores it, which is inherited
         os.execv(real, [real, *words])  # noqa: S606 - the user's own command
-    return _run_dray(project, command, environment)
+    variables = plugin_process.find_config_variables(docker.config, environment)
+    os.environ.update(variables)  # noqa: TID251 - for the command's settings
+    plugin_process.forward_termination(environment)
+    return _run_dray(project, command, environment | variables)
 
 
 def _parse_docker_flags(words: Sequence[str]) -> argparse.Namespace:
@@ -68,17 +76,22 @@ def _build_parser(*options: tuple[str, ...]) -> argparse.ArgumentParser:
     return parser
 
 
-def find_project(
-    projects: Sequence[ImportedProject], command: Sequence[str], environment: Mapping[str, str]
-) -> ImportedProject | None:
-    """Return the imported project that a command of Compose is for; None: it is another one."""
+def _parse_compose_flags(command: Sequence[str]) -> argparse.Namespace:
+    """Return the flags before Compose's command, and the remaining words."""
     parser = _build_parser(("-p", "--project-name"), ("--project-directory", "--workdir"))
     parser.add_argument("-f", "--file", action="append", default=[])
     parser.add_argument("--env-file", action="append", default=[])
     for flag in _OTHER_COMPOSE_FLAGS:
         parser.add_argument(flag, dest="ignored", nargs="?")
     parser.add_argument("rest", nargs=argparse.REMAINDER)
-    flags = parser.parse_known_args(command)[0]
+    return parser.parse_known_args(command)[0]
+
+
+def find_project(
+    projects: Sequence[ImportedProject], command: Sequence[str], environment: Mapping[str, str]
+) -> ImportedProject | None:
+    """Return the imported project that a command of Compose is for; None: it is another one."""
+    flags = _parse_compose_flags(command)
     name = flags.project_name or environment.get("COMPOSE_PROJECT_NAME", "")
     directory = ""
     if not name:
@@ -153,14 +166,22 @@ def _run_dray(
 ) -> int:
     """Run `dray compose` with the user's login for the project's cluster."""
     from dray.cli.__main__ import main as run_command
+    from dray.machine.systemd_state import has_just_booted, is_shutting_down
 
+    verb = next(iter(_parse_compose_flags(command).rest), "")
+    if verb in _STOPPING_VERBS and is_shutting_down():
+        # A unit's ExecStop means this host. It would stop the project on all others too.
+        sys.stderr.write(f"dray: `{verb}` is skipped: a shutdown stops only this node's tasks\n")
+        return 0
     context = _find_context(project, environment)
-    if context is None:
+    if context is None and verb not in _LOCAL_VERBS:
         sys.stderr.write(
             f"dray: {project.name} was imported into a dray cluster, for which you have no login; "
             "an admin runs `dray user add NAME`, which prints your `dray login` command\n"
         )
         return 1
+    if context is not None and verb not in _LOCAL_VERBS and has_just_booted():
+        plugin_process.wait_for_node(project.node_id, context, environment)
     sys.argv = ["dray", *(("--context", context) if context else ()), "compose", *command]
     return run_command()
 

@@ -1248,14 +1248,18 @@ class ProjectParts(_message.Message):
     IMPORTED_HOSTNAMES_FIELD_NUMBER: _builtins.int
     HAS_COMPOSE_NAMES_FIELD_NUMBER: _builtins.int
     IMPORT_NODE_ID_FIELD_NUMBER: _builtins.int
+    IMPORT_DIRECTORY_FIELD_NUMBER: _builtins.int
+    IMPORT_SERVICES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     has_compose_names: _builtins.bool
     """Each slot's serving container gets the name that it would have under Compose. Since wire
-    minor 20, like the next field.
+    minor 20, like the next fields.
     """
     import_node_id: _builtins.bytes
     """The node on which the project was imported, and which stops Compose's containers of it."""
+    import_directory: _builtins.str
+    """With `import_node_id`: the project's directory under Compose; empty: unknown."""
     @_builtins.property
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.NetworkSpec]:
         """Networks that tasks on this node are on."""
@@ -1304,6 +1308,10 @@ class ProjectParts(_message.Message):
     def imported_hostnames(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """The host names that slots keep from an import, by "SERVICE.SLOT"."""
 
+    @_builtins.property
+    def import_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With `import_node_id`: all services of the project, on whichever node they run."""
+
     def __init__(
         self,
         *,
@@ -1321,10 +1329,12 @@ class ProjectParts(_message.Message):
         imported_hostnames: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         has_compose_names: _builtins.bool = ...,
         import_node_id: _builtins.bytes | None = ...,
+        import_directory: _builtins.str = ...,
+        import_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id", "import_node_id", b"import_node_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id", "adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "has_compose_names", b"has_compose_names", "held_services", b"held_services", "import_node_id", b"import_node_id", "imported_hostnames", b"imported_hostnames", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "tenant_volumes", b"tenant_volumes", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id", "adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "has_compose_names", b"has_compose_names", "held_services", b"held_services", "import_directory", b"import_directory", "import_node_id", b"import_node_id", "import_services", b"import_services", "imported_hostnames", b"imported_hostnames", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "tenant_volumes", b"tenant_volumes", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__import_node_id: _TypeAlias = _typing.Literal["import_node_id"]  # noqa: Y015
     _WhichOneofArgType__import_node_id: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id"]  # noqa: Y015

@@ -140,6 +140,7 @@ class Takeover(_message.Message):
     HOSTNAMES_FIELD_NUMBER: _builtins.int
     HAS_COMPOSE_NAMES_FIELD_NUMBER: _builtins.int
     HAS_PLUGIN_FIELD_NUMBER: _builtins.int
+    DIRECTORY_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project's name, in Compose and in the cluster."""
     node_id: _builtins.bytes
@@ -164,6 +165,8 @@ class Takeover(_message.Message):
     """The project's containers get Compose's names. From `wire_minor` 20 on, like the next field."""
     has_plugin: _builtins.bool
     """On its node, `docker compose` runs `dray compose` for the project."""
+    directory: _builtins.str
+    """The project's directory under Compose; empty: unknown. From `wire_minor` 20 on."""
     @_builtins.property
     def containers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ComposeContainer]:
         """Compose's containers as they were before, without their `setup`; at most 500."""
@@ -204,10 +207,11 @@ class Takeover(_message.Message):
         hostnames: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         has_compose_names: _builtins.bool = ...,
         has_plugin: _builtins.bool = ...,
+        directory: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "closing_reason", b"closing_reason", "completed_jobs", b"completed_jobs", "containers", b"containers", "directories", b"directories", "failure", b"failure", "has_compose_names", b"has_compose_names", "has_plugin", b"has_plugin", "hostnames", b"hostnames", "log_tail", b"log_tail", "node", b"node", "node_id", b"node_id", "phase", b"phase", "problem", b"problem", "project", b"project", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "closing_reason", b"closing_reason", "completed_jobs", b"completed_jobs", "containers", b"containers", "directories", b"directories", "directory", b"directory", "failure", b"failure", "has_compose_names", b"has_compose_names", "has_plugin", b"has_plugin", "hostnames", b"hostnames", "log_tail", b"log_tail", "node", b"node", "node_id", b"node_id", "phase", b"phase", "problem", b"problem", "project", b"project", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -617,7 +621,7 @@ class ComposeReport(_message.Message):
     PLUGIN_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def projects(self) -> _containers.RepeatedCompositeFieldContainer[Global___ComposeProject]:
-        """For LIST; at most 100."""
+        """For LIST, at most 100; for INSPECT, in the last part."""
 
     @_builtins.property
     def containers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ComposeContainer]:

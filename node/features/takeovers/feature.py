@@ -70,13 +70,10 @@ async def _change_plugin(change: Callable[[], None]) -> None:
         raise FailedPrecondition(f"cannot change {ComposePlugin().path}: {error}") from None
 
 
-def _inspect_plugin() -> ComposeReport:
+def _inspect_plugin() -> PluginReport:
     plugin = ComposePlugin()
-    return ComposeReport(
-        plugin=PluginReport(
-            str(plugin.path), plugin.find_obstacle(), tuple(plugin.list_uncovered_programs())
-        )
-    )
+    uncovered = tuple(plugin.list_uncovered_programs())
+    return PluginReport(str(plugin.path), plugin.find_obstacle(), uncovered)
 
 
 async def _update_plugin(node: Node, engine: ComposeEngine, command: ComposeCommand) -> None:
@@ -86,7 +83,8 @@ async def _update_plugin(node: Node, engine: ComposeEngine, command: ComposeComm
         await _change_plugin(partial(plugin.remove_project, name))
         return
     directory = next((project.directory for project in await engine.list_projects(name)), "")
-    record = ImportedProject(name, node.cluster_id, directory, str(node.settings.engine_socket))
+    engine_socket = str(node.settings.engine_socket)
+    record = ImportedProject(name, node.cluster_id, directory, engine_socket, node.identity.node_id)
     await _change_plugin(partial(plugin.add_project, record))
 
 
@@ -118,7 +116,9 @@ async def _serve(
                 case ComposeAction.INSPECT:
                     for container in await inspect_containers(node, engine, command.project):
                         await relay.send(ComposeReport(containers=(container,)))
-                    await relay.send(await asyncio.to_thread(_inspect_plugin))
+                    projects = await engine.list_projects(command.project)
+                    plugin = await asyncio.to_thread(_inspect_plugin)
+                    await relay.send(ComposeReport(projects, plugin=plugin))
                 case ComposeAction.TAG:
                     for reference, image_id in command.image_tags:
                         await node.runtime.tag_image(image_id, reference)

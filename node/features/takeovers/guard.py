@@ -10,7 +10,11 @@ from dray.cluster.node_messages import ContainerConflict
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.node.daemon.node import Node
-from dray.node.features.takeovers.core import list_guarded_projects, select_second_containers
+from dray.node.features.takeovers.core import (
+    list_guarded_projects,
+    select_second_containers,
+    select_suspects,
+)
 from dray.node.runtime.docker.compose import ComposeEngine
 from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.core.compose import LABEL_SERVICE
@@ -48,9 +52,11 @@ class ComposeGuard:
     async def check(self) -> None:
         """Kill the second containers, and update the node's report."""
         node, entries = self._node, list[EngineJson]()
-        if list_guarded_projects(node.agent.assigned, node.agent.tasks.states):
+        if guarded := list_guarded_projects(node.agent.assigned, node.agent.tasks.states):
             with contextlib.suppress(DrayError):  # the node reports its engine's outage itself
-                entries = await self._engine.list_containers(LABEL_COMPOSE_PROJECT)
+                labelled = await self._engine.list_containers(LABEL_COMPOSE_PROJECT)
+                if any(select_suspects(labelled, guarded)):  # only then are the tasks needed
+                    entries = await self._engine.list_containers()
         # Read after the list: a return to Compose starts containers once the tasks have ended.
         guarded = list_guarded_projects(node.agent.assigned, node.agent.tasks.states)
         await asyncio.gather(*map(self._kill, select_second_containers(entries, guarded)))

@@ -42,6 +42,7 @@ from dray.views import (
     ComposeAction,
     ComposeCommand,
     ComposeProject,
+    ComposeReport,
     DirectoryClaim,
     GetTakeoverResponse,
     ListComposeProjectsResponse,
@@ -137,7 +138,8 @@ class TakeoverHandlers(Handlers):
             replace(from_proto(claim, DirectoryClaim), nodes=(node.name,), is_required=True)
             for claim in request.directories
         )
-        plan, plugin = await self._plan(request, spec, node, claims)
+        plan, summary = await self._plan(request, spec, node, claims)
+        plugin = summary.plugin
         await self._claim_directories(request, spec.name, claims, is_dry_run=True)
         takeover = Takeover(
             spec.name,
@@ -151,6 +153,7 @@ class TakeoverHandlers(Handlers):
             hostnames=string_map(plan.hostnames),
             has_compose_names=True,
             has_plugin=bool(plugin and not plugin.obstacle and not request.omits_plugin),
+            directory=next((project.directory for project in summary.projects), ""),
         )
         result = await self._apply(request, plan, takeover, intent, is_dry_run=True)
         await self._check_placement(result.state.snapshot, takeover)
@@ -181,8 +184,8 @@ class TakeoverHandlers(Handlers):
         spec: ProjectSpec,
         node: NodeRecord,
         claims: Sequence[DirectoryClaim],
-    ) -> tuple[TakeoverPlan, PluginReport | None]:
-        """Return the plan for the containers as they are now, unless it must be refused."""
+    ) -> tuple[TakeoverPlan, ComposeReport]:
+        """Return the plan for the containers as they are now, and the node's last report."""
         await asyncio.to_thread(check_project, spec)
         self._check_node_release(node)
         command = ComposeCommand(ComposeAction.INSPECT, spec.name)
@@ -206,7 +209,7 @@ class TakeoverHandlers(Handlers):
                 _list_reasons(f"{spec.name} would not run as it does now", plan.differences),
                 hint="run `docker compose up -d` first, or accept that with --force",
             )
-        return plan, next((report.plugin for report in reports if report.plugin), None)
+        return plan, reports[-1]
 
     def _check_node_release(self, node: NodeRecord) -> None:
         leader = self._states.current().leader_state
@@ -315,7 +318,7 @@ def _describe_plugin(takeover: Takeover, plugin: PluginReport | None) -> list[st
         return [f"{text}: {plugin.obstacle}" if plugin else f"note: {text}"]
     note = (
         f"note: the plugin {plugin.path} on {node} will run `dray compose` for {project}, and "
-        "Compose for other projects; --no-plugin omits it"
+        "Compose for other projects. Its users need a `dray login` there; --no-plugin omits it"
     )
     if not plugin.uncovered_programs:
         return [note]

@@ -5,16 +5,23 @@ from __future__ import annotations
 from dataclasses import replace
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.model import ProjectParts, VolumeSpec, string_map
+from dray.model import ProjectParts, ServiceKey, VolumeSpec, string_map
 from dray.scheduler.store.core.snapshot import Snapshot
 
 
 def add_compose_parts(snapshot: Snapshot, parts: ProjectParts) -> ProjectParts:
     """Return parts with a project's import, and with Compose's names and labels if it has them."""
-    if takeover := snapshot.takeovers.get(parts.project):
-        node_id = None if takeover.is_given_back else takeover.node_id
-        parts = replace(parts, imported_hostnames=takeover.hostnames, import_node_id=node_id)
     record = snapshot.projects.get(parts.project)
+    if takeover := snapshot.takeovers.get(parts.project):
+        parts = replace(parts, imported_hostnames=takeover.hostnames)
+    if record and takeover and not takeover.is_given_back:
+        keys = (ServiceKey(parts.project, counter.service) for counter in record.counters)
+        parts = replace(
+            parts,
+            import_node_id=takeover.node_id,
+            import_directory=takeover.directory,
+            import_services=tuple(key.service for key in keys if key in snapshot.services),
+        )
     if not (record and record.source and record.source.has_compose_names):
         return parts
     volumes = tuple(_add_labels(volume, parts.project) for volume in parts.volumes)

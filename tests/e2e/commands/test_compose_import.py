@@ -128,7 +128,7 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
 def _check_old_scripts(cluster: Cluster, site: ComposeProject) -> None:
     """The name leads to the task, the plugin to dray, and Compose's container cannot run."""
     host = site.host
-    assert host.exec(["docker", "exec", "the-db", "printenv", "DRAY_SERVICE"]).stdout == "db\n"
+    assert host.exec(["docker", "exec", "the-db", "env"]).stdout.count("DRAY_SERVICE=db\n")
     refused = host.exec(["docker", "compose", "-p", "site", "start"], check=False)
     assert "dray login" in refused.stderr
     old = host.exec(["docker", "ps", "-aqf", "label=com.docker.compose.service=report"]).stdout

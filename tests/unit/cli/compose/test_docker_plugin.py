@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
+import pwd
 import subprocess
 
 import pytest
 
 from dray.cli.workflows.takeover import plugin
+from dray.cli.workflows.takeover.plugin_process import find_config_variables
 from dray.machine.compose_plugin import ComposePlugin, ImportedProject
 from tests.support.local_directories import read, write
 
@@ -100,3 +103,27 @@ def test_programs_that_bypass_the_plugin_are_named(installed):
     (installed.root / "usr/local/bin/docker-compose").symlink_to(installed.path)
     expected = [f"{installed.root}/{path}" for path in ("usr/bin/docker-compose", own)]
     assert installed.list_uncovered_programs() == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("state", "verb", "status"),
+    [("stopping", "down", 0), ("stopping", "up", 1), ("running", "down", 1)],
+)
+def test_a_units_stop_command_spares_the_project_while_the_host_shuts_down(
+    installed, state, verb, status
+):
+    """Other commands go on, to fail here for want of a login."""
+    write(installed.root, {"bin/systemctl": f"#!/bin/sh\necho {state}"})
+    (installed.root / "bin/systemctl").chmod(0o755)
+    done = run(installed, "compose", verb, PATH=str(installed.root / "bin"))
+    assert (done.returncode, "skipped" in done.stderr) == (status, not status)
+
+
+def test_a_unit_without_a_home_directory_finds_its_users_logins(monkeypatch):
+    """Docker's own `--config` counts too."""
+    monkeypatch.delenv("HOME", raising=False)
+    home = pwd.getpwuid(os.getuid()).pw_dir.rstrip("/")
+    expected = {"XDG_CONFIG_HOME": f"{home}/.config", "DOCKER_CONFIG": f"{home}/.docker"}
+    assert find_config_variables("", {}) == expected
+    assert find_config_variables("/ci", {"HOME": "/root"}) == {"DOCKER_CONFIG": "/ci"}

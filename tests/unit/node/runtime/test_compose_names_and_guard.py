@@ -19,11 +19,14 @@ from dray.node.features.takeovers.names import ContainerNamer, give_name
 from dray.node.system.faults import FaultRegistry
 from tests.support.builders import CLUSTER_ID, a_record, a_service, a_slot, a_task, node_id
 
+WORKING_DIR = "com.docker.compose.project.working_dir"
 COMPOSE = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
-REGULAR = COMPOSE | {"com.docker.compose.oneoff": "False"}
+REGULAR = COMPOSE | {"com.docker.compose.oneoff": "False", WORKING_DIR: "/srv/shop"}
+NAMESAKE = REGULAR | {WORKING_DIR: "/home/ann/shop"}
 ONE_OFF = COMPOSE | {"com.docker.compose.oneoff": "True"}
 DATA = {"Type": "volume", "Name": "shop_data", "RW": True}
-DIRECTORY = {"Type": "bind", "RW": True}
+DIRECTORY = {"Type": "bind", "Source": "/srv/shop/uploads", "RW": True}
+SOCKET = {"Type": "bind", "Source": "/var/run/docker.sock", "RW": True}
 
 
 class Server:
@@ -35,7 +38,12 @@ class Server:
         self.entry = replace(entry, template=template, **entry_changes)
         volumes = (VolumeSpec("data", "shop_data"),)
         self.parts = ProjectParts(
-            "shop", volumes=volumes, has_compose_names=True, import_node_id=node_id(1)
+            "shop",
+            volumes=volumes,
+            has_compose_names=True,
+            import_node_id=node_id(1),
+            import_directory="/srv/shop",
+            import_services=("db", "web"),
         )
         self.clock, self.agent, self.tasks, self.log, self.now_s = self, self, self, Mock(), 0.0
         self.host = SimpleNamespace(faults=FaultRegistry(self, self.log))
@@ -60,13 +68,18 @@ class Server:
         labels |= {"dray.project": "shop", "dray.service": "db", "dray.slot": str(slot)}
         if key not in self.containers:
             self.add(
-                key, format_attempt_container_name(task.task_id, task.slot, 1), labels | COMPOSE
+                key,
+                format_attempt_container_name(task.task_id, task.slot, 1),
+                labels | COMPOSE,
+                DATA,
+                DIRECTORY,
+                SOCKET,
             )
 
-    def add(self, key, name, labels, *mounts, state="running"):
+    def add(self, key, name, labels, *mounts, state="running", command="postgres"):
         """Add a container."""
         entry = {"Id": key, "Names": [f"/{name}"], "Labels": labels, "State": state}
-        self.containers[key] = entry | {"Mounts": mounts}
+        self.containers[key] = entry | {"Mounts": mounts, "Command": command}
 
     def find(self, name):
         """Return the id of the container with a name."""
@@ -76,7 +89,7 @@ class Server:
         """Return the time."""
         return self.now_s
 
-    async def list_containers(self, _):
+    async def list_containers(self, _=""):
         """List all containers."""
         return list(self.containers.values())
 
@@ -166,29 +179,37 @@ async def test_another_programs_container_keeps_the_name_and_is_reported():
 
 
 @pytest.mark.parametrize(
-    ("labels", "mounts", "is_killed"),
+    ("labels", "mounts", "command", "is_killed"),
     [
-        (REGULAR, (), True),
-        (REGULAR | {"com.docker.compose.project": "wiki"}, (DATA,), False),
-        (ONE_OFF, (DIRECTORY,), True),
-        (ONE_OFF, (DATA | {"RW": False},), False),
-        (ONE_OFF | {"com.docker.compose.service": "backup"}, (DATA,), False),
-        (COMPOSE, (DATA,), True),
-        (COMPOSE, (DIRECTORY,), False),  # `docker run` of an image that Compose has built
+        (REGULAR, (), "old", True),
+        (REGULAR | {"com.docker.compose.service": "web"}, (), "nginx", True),  # on another node
+        (REGULAR | {"com.docker.compose.service": "backup"}, (DATA,), "tar", False),  # not dray's
+        (REGULAR | {"com.docker.compose.project": "wiki"}, (DATA,), "postgres", False),
+        (NAMESAKE, (SOCKET, DIRECTORY | {"Source": "/home/ann/shop/uploads"}), "postgres", False),
+        (NAMESAKE, (DATA,), "old", True),
+        (NAMESAKE, (DIRECTORY,), "old", True),
+        (ONE_OFF, (DATA, DIRECTORY), "pg_dump", False),
+        (ONE_OFF, (DATA,), "postgres", True),
+        (ONE_OFF, (DATA | {"RW": False},), "postgres", False),
+        (COMPOSE, (DATA,), "tar", False),  # `docker run` of an image that Compose has built
+        (COMPOSE, (DATA,), "postgres", True),
     ],
 )
-async def test_a_second_container_is_killed_and_reported_for_a_while(labels, mounts, is_killed):
+async def test_a_second_container_is_killed_and_reported_for_a_while(
+    labels, mounts, command, is_killed
+):
     """The task's own container has Compose's labels too, if Compose has built its image."""
     server = Server()
     server.set_task(1)
-    server.add("old", "old", labels, *mounts)
+    server.add("old", "old", labels, *mounts, command=command)
     await server.guard.check()
     old = server.containers["old"]
     assert (old["State"], old.get("Policy")) == (
         ("exited", "no") if is_killed else ("running", None)
     )
     assert server.containers["1"]["State"] == "running"
-    reported = (ContainerConflict("shop", "db", "old", is_killed=True),) if is_killed else ()
+    service = labels["com.docker.compose.service"]
+    reported = (ContainerConflict("shop", service, "old", is_killed=True),) if is_killed else ()
     assert server.host.faults.list_conflicts() == reported
     server.now_s += guard.REPORTED_FOR_S
     await server.guard.check()
