@@ -184,8 +184,8 @@ def task_action_events(
                 EventKind.TASK, EventLevel.WARNING, subject, message, "primary unknown", fields
             )
         nodes = homes.get(action.slot, ())
-        is_away = added is not None and nodes and added != nodes[0]
-        if added and is_away and _has_unpinned_data(round_plan, action.slot, nodes[0]):
+        last = nodes[0] if nodes else None
+        if added and last and added != last and _has_unpinned_data(round_plan, action.slot, last):
             yield _volume_left_behind_event(snapshot, action.slot, added, nodes)
 
 
