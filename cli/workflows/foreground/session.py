@@ -24,6 +24,7 @@ from dray.cli.workflows.wait.exited import ExitPoller, fetch_tasks
 from dray.deploy.rollout.exits import ContainerExit, has_ended, list_ended_services
 from dray.deploy.waiting import select_awaited_revisions
 from dray.errors import DeployTimedOut, FailedPrecondition
+from dray.machine.systemd_state import is_shutting_down
 from dray.model import JOB_KINDS
 from dray.views import LogQuery, RolloutState, ServiceChange, SlotState, Task
 
@@ -86,6 +87,10 @@ class Foreground:
         awaited = [dependency for _, dependency in poller.list_awaited_healthy()]
         status = policy.choose_exit_code(self._exits, awaited)
         if interrupted.is_set():
+            # systemd ends a unit's `up` for this host only, but a stop would reach all nodes.
+            if has_compose_meaning(self._args) and await asyncio.to_thread(is_shutting_down):
+                warn("the services are left running, because only this host shuts down")
+                return ExitCode.CONVERGED
             warn("stopping the services; another Ctrl-C stops waiting for that")
             status = ExitCode.INTERRUPTED
         elif cause := policy.find_cause(self._exits):
