@@ -142,6 +142,14 @@ def check_failovers(timeline: Timeline, _: Run) -> Iterator[Violation]:
             yield Violation("no-failover", loss.end, f"{REPLICATED} waited for {loss.host}")
 
 
+def check_damage(timeline: Timeline, _: Run) -> Iterator[Violation]:
+    """A node that boots with a damaged container names it, unless something else happens."""
+    for damage in timeline.operations([Kind.DAMAGE_CONTAINER], 0.0, math.inf):
+        others = timeline.operations((*FAULT_KINDS, *NODE_KINDS), damage.start, damage.end)
+        if not damage.succeeded and all(other.start == damage.start for other in others):
+            yield Violation("hidden-damage", damage.end, f"`dray status` omits {damage.detail}")
+
+
 def check_handovers(timeline: Timeline, run: Run) -> Iterator[Violation]:
     """A reboot hands over a volume that was ready to fail over, unless something else happens."""
     if run.older_hosts:  # an older node or leader hands nothing over

@@ -121,6 +121,7 @@ _CHECKS: Final = (
     ),
     *(
         check_guarantees.check_failovers,
+        check_guarantees.check_damage,
         check_guarantees.check_handovers,
         check_guarantees.check_repairs,
         check_guarantees.check_migrations,

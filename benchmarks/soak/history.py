@@ -49,6 +49,8 @@ class Kind(enum.StrEnum):
     FAIL_OVER = "fail_over"
     HAND_OVER = "hand_over"
     HANG_ENGINE = "hang_engine"
+    HANG_AND_FAIL_OVER = "hang_and_fail_over"
+    DAMAGE_CONTAINER = "damage_container"
     EXPIRE_LOGIN = "expire_login"
     JUMP_CLOCK = "jump_clock"
     FILL_DISK = "fill_disk"

@@ -47,6 +47,7 @@ from benchmarks.soak.timeline import (
     REPORT_DELAY_S,
     SINGLETON,
     STATEFUL,
+    VOLUME_LOSS_S,
 )
 from benchmarks.soak.volume_inspection import (
     VOLUMES,
@@ -65,6 +66,9 @@ RETRY_INTERVAL_S: Final = 5.0
 RESTART_TIMEOUT_S: Final = 60.0
 FAILOVER_TIMEOUT_S: Final = 45.0
 SHUTDOWN_TIMEOUT_S: Final = 120.0
+DAMAGE_TIMEOUT_S: Final = 90.0  # from the boot until `dray status` names the container
+_LIST_NAMES: Final = ("docker", "ps", "--format", "{{.Names}}")
+_INSPECT_LAYER: Final = ("docker", "inspect", "-f", "{{.GraphDriver.Data.UpperDir}}")
 FENCE_TIMEOUT_S: Final = 20.0
 SETTLE_TIMEOUT_S: Final = 120.0  # for the cluster to finish what an interrupted command began
 QUIET_S: Final = 10.0  # after so long without a sign of it, an operation counts as not begun
@@ -743,7 +747,34 @@ class Operator:
             with self._powered_off(host):
                 self._cluster.sleep(action.rng.uniform(2, 60))
 
-    def _fail_over(self, action: Action) -> None:
+    def _damage_container(self, action: Action) -> None:
+        """Let a power cut empty a file of one container's layer; remove it once dray names it."""
+        with self._target(action) as host:
+            names = host.exec([*_LIST_NAMES, "-f", "label=dray.project=shop"]).stdout
+            name = action.rng.choice(sorted(names.split()) or [""])
+            layer = host.exec([*_INSPECT_LAYER, name], check=False).stdout.strip()
+            if not layer.endswith("/diff"):  # it has just gone, or the engine has another store
+                raise _NoHost
+            start = action.fields["start"] = time.time()
+            host.exec(["truncate", "-c", "-s", "0", f"{layer.removesuffix('diff')}lower"])
+            with self._powered_off(host):
+                self._cluster.sleep(action.rng.uniform(2, 20))
+            self._recorder.add(Operation(Kind.POWER_CUT, start, time.time(), host.name))
+            if name in host.exec([*_LIST_NAMES, "-a"]).stdout.split():
+                action.fields["detail"] = name
+                action.fields["succeeded"] = self._await(
+                    lambda: name in self._cluster.dray("status", "--verbose").stdout,
+                    DAMAGE_TIMEOUT_S,
+                )
+                host.exec(["docker", "rm", "-f", name], check=False)
+
+    def _hang_and_fail_over(self, action: Action) -> None:
+        """Freeze the engine beside the replicated volume for longer than its `volume_loss`."""
+        self._fail_over(action, hang_s=VOLUME_LOSS_S + action.rng.uniform(5, 20))
+        start, host = action.fields["start"], action.fields["host"]
+        self._recorder.add(Operation(Kind.FAIL_OVER, start, time.time(), host))
+
+    def _fail_over(self, action: Action, hang_s: float = 0.0) -> None:
         """Cut the power of the replicated volume's host, once dray says that it would fail over."""
         armed = {
             volume["node"]
@@ -751,9 +782,15 @@ class Operator:
             if volume["replication"] and volume["replication"]["is_failover_armed"]
         }
         with self._reserve([host for host in self._cluster.hosts if host.name in armed]) as host:
-            self._recorder.add(fetch_prediction(self._cluster, host.name))
+            if not hang_s:
+                self._recorder.add(fetch_prediction(self._cluster, host.name))
             start = action.fields["start"] = time.time()
             action.fields["host"] = host.name
+            if hang_s and (engine := host.engine_pid()):
+                os.kill(engine, signal.SIGSTOP)
+                self._cluster.sleep(hang_s)
+                self._recorder.add(Operation(Kind.HANG_ENGINE, start, time.time(), host.name))
+                start = time.time()
             deadline = start + FAILOVER_TIMEOUT_S + self._cluster.failover_wait_s
             with self._powered_off(host):
                 while time.time() < deadline and not any(

@@ -40,6 +40,7 @@ _LANES: Final = {
     "encryption": ([(Kind.CHANGE_ENCRYPTION,)], (5, 60)),
     "faults": ([(*_HOST_FAULTS, Kind.BLIP, Kind.BLIP), _SHORTAGES], (15, 60)),
     "more faults": ([_HOST_FAULTS], (90, 240)),
+    "engines": ([(Kind.HANG_AND_FAIL_OVER, Kind.DAMAGE_CONTAINER)], (125, 240)),
     "shutdowns": ([(Kind.HAND_OVER,)], (125, 200)),
 }
 _FREQUENT_PAUSES_S: Final = (10, 25)

@@ -309,6 +309,10 @@ VIOLATIONS = {
         [Operation(Kind.FAIL_OVER, 200, 245, "host4")],
         "no-failover",
     ),
+    "a damaged container is not named": (
+        [Operation(Kind.DAMAGE_CONTAINER, 200, 245, "host4", succeeded=False)],
+        "hidden-damage",
+    ),
     "an armed volume stays on a host that reboots": (
         [Operation(Kind.HAND_OVER, 200, 245, "host4", succeeded=False)],
         "no-handover",
