@@ -47,3 +47,4 @@ class WireMinor(enum.IntEnum):
     )
     MAIN_PROCESS = 20  # nodes signal a container, and list its processes
     NO_START = 20  # schedulers accept services that are deployed as stopped
+    CLOSED_ROUTES = 20  # proxies apply a route's `allow` and `forward_auth`

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 EXAMPLES = {
     "dray web --port 7480": "serve the dashboard on a fixed port, for an SSH tunnel",
     "dray web enable dray.example.com": "have the cluster serve it over HTTPS",
+    "dray web enable dray.example.com --allow 192.0.2.0/24": "serve it only to these addresses",
     "dray web link": "print a link that logs you in there",
     "dray web oidc https://id.example.com --client-id dray": "add single sign-on",
     "dray web map oncall --group sre": "let a group of that provider log in as a user",
@@ -51,6 +52,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=parse_duration_s,
         metavar="DURATION",
         help="how long a login lasts (default: as before, or 12h)",
+    )
+    enable.add_argument(
+        "--allow",
+        action="append",
+        metavar="CIDR,…",
+        help="admit only these addresses and ranges; `any` admits all (default: as before, or any)",
     )
     add_wait_flags(enable)
     actions.add_parser("disable", help="stop serving it, and end all sessions")
@@ -129,7 +136,13 @@ def _enable(args: argparse.Namespace, context: Context) -> None:
 
     if not (host := args.hostname.lower()):
         raise UsageError("the host name is empty")
-    context.call(lambda client: client.update_web(host=host, session_ttl_s=args.session_ttl))
+    allow = args.allow and [item.strip() for value in args.allow for item in value.split(",")]
+    allow = [] if allow == ["any"] else allow
+    reply = context.call(
+        lambda client: client.update_web(host=host, session_ttl_s=args.session_ttl, allow=allow)
+    )
+    if reply.allow:
+        context.warn(f"only {', '.join(reply.allow)} may reach it; `--allow any` admits all")
     if args.detach:
         context.warn("the dashboard is enabled; `dray web status` shows when it is served")
         return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -16,6 +17,14 @@ if TYPE_CHECKING:
 
 
 _REDIRECT_STATUS: Final = 308  # the proxy's redirect to HTTPS
+_REFUSAL_PATTERN: Final = re.compile(r" refused:([a-z-]+)=?(\S*)")
+_TEXTS_BY_REFUSAL: Final = {
+    "address-not-allowed": "{} is not in allow",
+    "unknown-address": "the load balancer has named no client",
+    "auth-denied": "forward_auth has not admitted it",
+    "auth-unavailable": "the service of forward_auth is down or slow",
+    "ambiguous-path": "the path has a dot segment",
+}
 
 
 def find_matching_route(
@@ -46,6 +55,13 @@ def _is_forwarded_https(record: dict[str, Any]) -> bool:
         return " https://" in route_tag
     schemes = record["request"].get("headers", {}).get("X-Forwarded-Proto", ())
     return "https" in schemes and record["status"] != _REDIRECT_STATUS
+
+
+def _describe_refusal(route_tag: str) -> str:
+    """Return why a closed route has refused a request; empty: it has not."""
+    if (match := _REFUSAL_PATTERN.search(route_tag)) is None:
+        return ""
+    return f"refused: {_TEXTS_BY_REFUSAL.get(match[1], match[1]).format(match[2])}"
 
 
 class AccessLogFormatter:
@@ -96,7 +112,7 @@ class AccessLogFormatter:
             str(status),
             format_latency(took_s),
             format_size(int(record["size"])),
-            f"{service} {upstream_slot}".rstrip(),
+            f"{service} {_describe_refusal(str(record['user_id'])) or upstream_slot}".rstrip(),
         )
         # Clients control the method and URI, so keep control characters from the terminal.
         return (

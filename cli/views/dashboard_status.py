@@ -37,6 +37,7 @@ class WebView:
             state = "; ".join(list_obstacles(web)[:1])
             state = state or f"sessions last {format_duration(round(web.session_ttl_s))}"
             rows = [("dashboard", f"https://{web.host}", state)]
+        rows += (("allow", network, "may reach it") for network in web.allow)
         rows += (("node", node.name, node.problem or "serving") for node in web.nodes)
         if web.provider:
             rows.append(("provider", web.provider.issuer, f"client {web.provider.client_id}"))
@@ -61,6 +62,7 @@ class WebView:
             "url": f"https://{web.host}" if web.host else None,
             "redirect_uri": format_login_url(web.host) if web.host else None,
             "problems": list_obstacles(web) if web.host else [],
+            "allow": list(web.allow),
             "session_ttl_s": web.session_ttl_s,
             "nodes": [{"name": node.name, "problem": node.problem} for node in web.nodes],
             "provider": provider

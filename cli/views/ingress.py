@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
+from typing import Final
 
 from dray.cli.views.certificates import certificate_to_json, describe_certificate
 from dray.cli.views.entry_nodes import EntryNodesView
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_number, format_timestamp
+from dray.cluster.route_locks import is_locked
+from dray.model import IngressRoute
 from dray.views import (
     CertificateStatus,
     FloatingStatus,
@@ -16,6 +19,9 @@ from dray.views import (
     RouteStatus,
     RouteTraffic,
 )
+from dray.views.text import join_truncated
+
+_NETWORKS_SHOWN_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,17 +34,28 @@ class IngressView:
     def table(self) -> Table:
         """Return one row per route."""
         by_host = {certificate.host: certificate for certificate in self.reply.certificates}
+        restrictions = [_describe_restriction(status.route) for status in self.reply.routes]
+        has_access = any(restrictions)  # the column takes space, so it is shown only if needed
         rows = tuple(
             (
                 status.route.url,
                 f"{status.service.project}/{status.service.service}:{status.route.port}",
+                *([restriction or "open"] if has_access else []),
                 *_format_traffic_cells(status.traffic),
                 self._describe_certificate(status, by_host),
             )
-            for status in self.reply.routes
+            for status, restriction in zip(self.reply.routes, restrictions, strict=True)
         )
         return Table(
-            ("URL", "SERVICE", "REQUESTS", "ERRORS", "P95", "CERTIFICATE"),
+            (
+                "URL",
+                "SERVICE",
+                *["ACCESS"] * has_access,
+                "REQUESTS",
+                "ERRORS",
+                "P95",
+                "CERTIFICATE",
+            ),
             rows,
             has_notes_column=True,
             empty_text="no host names; `x-ports: [example.com:8000/https]` on a service adds one",
@@ -76,6 +93,8 @@ class IngressView:
                     "project": status.service.project,
                     "service": status.service.service,
                     "port": status.route.port,
+                    "allow": list(status.route.allow),
+                    "forward_auth": status.route.forward_auth and asdict(status.route.forward_auth),
                     "issuer": status.issuer,
                     "ends": format_timestamp(status.ends_unix_s) if status.ends_unix_s else None,
                     "problem": status.problem,
@@ -96,6 +115,16 @@ class IngressView:
                 for status in self.reply.floating_addresses
             ],
         }
+
+
+def _describe_restriction(route: IngressRoute) -> str:
+    """Return what a request must pass, in that order; empty: nothing."""
+    if is_locked(route):
+        return "nobody, until the next `dray up`"
+    checks = [f"allow {join_truncated(route.allow, _NETWORKS_SHOWN_MAX)}"] if route.allow else []
+    if auth := route.forward_auth:
+        checks.append(f"forward_auth {auth.service}")
+    return " + ".join([*checks, "password"] if route.users else checks)
 
 
 def describe_floating_address(status: FloatingStatus) -> str:

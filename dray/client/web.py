@@ -9,6 +9,7 @@ from dray import views
 from dray.api.v1 import cluster_pb2
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import to_proto
+from dray.errors import FailedPrecondition
 
 _PROVIDER_S: Final = 20.0  # extra timeout of the calls in which a scheduler asks the provider
 
@@ -25,16 +26,24 @@ class WebCalls(UnaryCalls):
         provider: views.WebProvider | None = None,
         client_secret: str = "",
         mappings: Sequence[views.WebMapping] = (),
+        allow: Sequence[str] | None = None,
     ) -> views.UpdateWebResponse:
-        """Change the shared dashboard; an empty host, issuer or mapped user removes that."""
+        """Change the shared dashboard; an empty host, issuer, user or `allow` removes that."""
         request = cluster_pb2.UpdateWebRequest(
-            host=host,
+            host=None if allow else host,
+            allow_list=None if allow is None else cluster_pb2.WebAllowList(allow=allow, host=host),
             session_ttl_s=session_ttl_s,
             provider=None if provider is None else to_proto(provider, cluster_pb2.WebProvider),
             client_secret=client_secret,
             mappings=[to_proto(mapping, cluster_pb2.WebMapping) for mapping in mappings],
         )
-        return await self._call_write(request, write, views.UpdateWebResponse, extra_s=_PROVIDER_S)
+        reply = await self._call_write(request, write, views.UpdateWebResponse, extra_s=_PROVIDER_S)
+        if allow and not reply.allow:
+            raise FailedPrecondition(
+                "the scheduler runs an earlier release of dray, which cannot close the dashboard",
+                hint="finish `dray cluster upgrade` first",
+            )
+        return reply
 
     async def get_web(self) -> views.GetWebResponse:
         """Return the shared dashboard's settings, the nodes that serve it, and its sessions."""

@@ -860,6 +860,7 @@ class IngressTarget:
         digest: Identifies all routes of the service; the node returns it in `IngressReport`.
         is_stopped: The service is stopped: requests get the route's 503 page at once, and are not
             counted.
+        auth_vip: Virtual IP of the service of the route's `forward_auth`; empty: it has none.
     """
 
     service: ServiceKey
@@ -868,6 +869,7 @@ class IngressTarget:
     wait_s: int = 0
     digest: bytes = b""
     is_stopped: bool = False
+    auth_vip: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from dray.model import (
     ContentKind,
     ContentRef,
+    IngressRoute,
     LocalPlace,
     RevisionOutcome,
     ServiceRecord,
@@ -21,18 +22,44 @@ def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
 
     The restart counter never decreases, or no task would be replaced. `volume_loss: accept` is not
     restored: the user who removed it no longer accepts data loss. For the same reason, a duration
-    is never restored or raised, and `wait` never gives way to the cluster's default.
+    is never restored or raised, and `wait` never gives way to the cluster's default. Nor does a
+    revert open a closed route.
     """
     is_same_tag = older.task.container.image == newest.task.container.image
     if older.image_pin is None and is_same_tag and older.has_pin_of(newest):
         older = replace(older, image_pin=newest.image_pin)  # it ran that image before it was pinned
     loss_max_s = min(older.dray.volume_loss_max_s, newest.dray.volume_loss_max_s)
-    extensions = replace(older.dray, volume_loss_max_s=loss_max_s)
+    routes = _keep_routes_closed(older.dray.ingress, newest.dray.ingress)
+    extensions = replace(older.dray, volume_loss_max_s=loss_max_s, ingress=routes)
     if newest.dray.volume_loss is not VolumeLoss.ACCEPT:
         extensions = replace(extensions, volume_loss=newest.dray.volume_loss)
     if newest.dray.has_explicit_wait:
         extensions = replace(extensions, has_explicit_wait=True)
     return replace(older, task=replace(older.task, force=newest.task.force), dray=extensions)
+
+
+def _keep_routes_closed(
+    older: tuple[IngressRoute, ...], newest: Iterable[IngressRoute]
+) -> tuple[IngressRoute, ...]:
+    """Return older routes with today's restrictions, wherever they serve a closed URL."""
+    routes = list(older)
+    for closed in (route for route in newest if route.is_closed):
+        serving = [
+            route
+            for route in older
+            if route.host in (closed.host, f"*.{closed.host.partition('.')[2]}")
+            and route.scheme is closed.scheme
+            and f"{closed.path}/".lower().startswith(f"{route.path}/".lower())
+        ]
+        if not serving:
+            continue
+        route = max(serving, key=lambda route: (route.host == closed.host, len(route.path)))
+        if route.url.lower() == closed.url.lower():
+            restricted = replace(route, allow=closed.allow, forward_auth=closed.forward_auth)
+            routes[older.index(route)] = restricted
+        else:
+            routes.append(replace(closed, port=route.port))
+    return tuple(routes)
 
 
 def list_file_keys(

@@ -40,6 +40,7 @@ from dray.api.v1 import (
     takeover_pb2,
     types_pb2,
 )
+from dray.cluster.route_locks import lock_route, unlock_route
 from dray.convert import fields
 from dray.convert.fields import ConversionError, FieldConverter
 from dray.errors import InvalidRequest
@@ -312,6 +313,18 @@ class _Codec:
         return self.cls(**arguments)
 
 
+class _RouteCodec(_Codec):
+    """Converts an `IngressRoute`, which is locked wherever an earlier release may read it."""
+
+    __slots__ = ()
+
+    def encode(self, value: Any) -> dict[str, Any]:
+        return super().encode(lock_route(value))
+
+    def decode(self, message: Message) -> Any:
+        return unlock_route(super().decode(message))
+
+
 _CODECS_BY_CLASS: Final[dict[type[Any], _Codec]] = {}
 
 
@@ -354,7 +367,8 @@ def _build_codec(cls: type[Any]) -> _Codec:
         )
         for proto, field_codec in zip(protos, rows, strict=True)
     }
-    return _Codec(cls, descriptor, tuple(rows), readers, zeros, tuple(required))
+    codec_class = _RouteCodec if descriptor is spec_pb2.IngressRoute.DESCRIPTOR else _Codec
+    return codec_class(cls, descriptor, tuple(rows), readers, zeros, tuple(required))
 
 
 def _find_descriptor(cls: type[Any]) -> Descriptor:

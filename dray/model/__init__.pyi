@@ -66,6 +66,7 @@ from .facts import Member as Member
 from .facts import NodeEndpoints as NodeEndpoints
 from .facts import ServiceFacts as ServiceFacts
 from .ingress import DURATIONS_S as DURATIONS_S
+from .ingress import ForwardAuth as ForwardAuth
 from .ingress import IngressRoute as IngressRoute
 from .ingress import IngressScheme as IngressScheme
 from .ingress import RequestCounts as RequestCounts

@@ -11,7 +11,14 @@ from dray.model.task import ServiceKey
 from dray.model.values import StringMap
 from dray.names import TaskId
 
-__all__ = ["DURATIONS_S", "IngressRoute", "IngressScheme", "RequestCounts", "RouteRequests"]
+__all__ = [
+    "DURATIONS_S",
+    "ForwardAuth",
+    "IngressRoute",
+    "IngressScheme",
+    "RequestCounts",
+    "RouteRequests",
+]
 
 DURATIONS_S: Final = (
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, math.inf,
@@ -26,6 +33,28 @@ class IngressScheme(enum.Enum):
     """On port 443; port 80 redirects to it."""
     HTTP = 2
     """On port 80, in clear text."""
+
+
+@dataclass(frozen=True, slots=True)
+class ForwardAuth:
+    """A service that a route asks about each request; a status of 2xx admits the request.
+
+    Attributes:
+        service: "auth" in the route's project, or "sso/auth" in another.
+        port: Port in its containers.
+        path: Path and query to request; empty: "/".
+        headers: Headers of its response that the route's service gets, and no client can set.
+    """
+
+    service: str
+    port: int
+    path: str = ""
+    headers: tuple[str, ...] = ()
+
+    def resolve_service(self, project: str) -> ServiceKey:
+        """Return the service that is meant in a route of this project."""
+        owner, _, name = self.service.rpartition("/")
+        return ServiceKey(owner or project, name)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +79,8 @@ class IngressRoute:
         shared_with: Patterns of the other projects that may add routes below it.
         unavailable_page: HTML of the 503 response while the service is stopped or accepts no
             connections; empty: a plain page.
+        allow: Addresses and networks (CIDR) of the clients that may pass; empty: all.
+        forward_auth: The service that decides about each request; None: there is none.
     """
 
     host: str
@@ -68,6 +99,13 @@ class IngressRoute:
     grpc: bool = False
     shared_with: tuple[str, ...] = ()
     unavailable_page: str = ""
+    allow: tuple[str, ...] = ()
+    forward_auth: ForwardAuth | None = None
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether it has an address list or forward authentication."""
+        return bool(self.allow or self.forward_auth)
 
     @property
     def url(self) -> str:

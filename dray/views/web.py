@@ -96,10 +96,12 @@ class UpdateWebResponse:
     Attributes:
         header: The response header.
         host: The dashboard's host name; empty: it is disabled.
+        allow: Addresses and networks of the clients that may reach it; empty: all.
     """
 
     header: ResponseHeader = NO_HEADER
     host: str = ""
+    allow: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +120,7 @@ class GetWebResponse:
         nodes: The nodes with an ingress proxy, sorted by name; empty without a leader.
         sessions: The newest 1,000 sessions.
         certificate_problem: Why the dashboard's host name has no certificate; empty: it has one.
+        allow: Addresses and networks of the clients that may reach it; empty: all.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -128,6 +131,7 @@ class GetWebResponse:
     nodes: tuple[WebNode, ...] = ()
     sessions: tuple[WebSession, ...] = ()
     certificate_problem: str = ""
+    allow: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

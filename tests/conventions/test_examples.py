@@ -27,7 +27,8 @@ def test_an_example_loads_without_warnings(
 ) -> None:
     """`dray config --check` reports nothing that is refused, ignored or risky."""
     files = ["-f", str(project / "compose.yaml"), "--env-file", str(env_file)]
-    status = main(["config", "--check", *files], {"HOME": str(tmp_path), "DB_PASSWORD": "example"})
+    secrets = dict.fromkeys(("DB_PASSWORD", "CLIENT_SECRET", "COOKIE_SECRET"), "example")
+    status = main(["config", "--check", *files], {"HOME": str(tmp_path), **secrets})
     assert (status, capsys.readouterr().err) == (0, "")
 
 

@@ -9183,6 +9183,7 @@ class UpdateWebRequest(_message.Message):
     PROVIDER_FIELD_NUMBER: _builtins.int
     CLIENT_SECRET_FIELD_NUMBER: _builtins.int
     MAPPINGS_FIELD_NUMBER: _builtins.int
+    ALLOW_LIST_FIELD_NUMBER: _builtins.int
     host: _builtins.str
     """The host name to serve it at; empty: disable it. A change ends all sessions."""
     session_ttl_s: _builtins.float
@@ -9205,6 +9206,10 @@ class UpdateWebRequest(_message.Message):
     def mappings(self) -> _containers.RepeatedCompositeFieldContainer[Global___WebMapping]:
         """Mappings to add or replace; one without a user is removed. A cluster has at most 1,000."""
 
+    @_builtins.property
+    def allow_list(self) -> Global___WebAllowList:
+        """Replaces the address list. Absent: it stays. Since wire_minor 20."""
+
     def __init__(
         self,
         *,
@@ -9215,10 +9220,11 @@ class UpdateWebRequest(_message.Message):
         provider: Global___WebProvider | None = ...,
         client_secret: _builtins.str = ...,
         mappings: _abc.Iterable[Global___WebMapping] | None = ...,
+        allow_list: Global___WebAllowList | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_session_ttl_s", b"_session_ttl_s", "header", b"header", "host", b"host", "provider", b"provider", "session_ttl_s", b"session_ttl_s", "write", b"write"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_session_ttl_s", b"_session_ttl_s", "allow_list", b"allow_list", "header", b"header", "host", b"host", "provider", b"provider", "session_ttl_s", b"session_ttl_s", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_session_ttl_s", b"_session_ttl_s", "client_secret", b"client_secret", "header", b"header", "host", b"host", "mappings", b"mappings", "provider", b"provider", "session_ttl_s", b"session_ttl_s", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_session_ttl_s", b"_session_ttl_s", "allow_list", b"allow_list", "client_secret", b"client_secret", "header", b"header", "host", b"host", "mappings", b"mappings", "provider", b"provider", "session_ttl_s", b"session_ttl_s", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__host: _TypeAlias = _typing.Literal["host"]  # noqa: Y015
     _WhichOneofArgType__host: _TypeAlias = _typing.Literal["_host", b"_host"]  # noqa: Y015
@@ -9232,6 +9238,38 @@ class UpdateWebRequest(_message.Message):
 Global___UpdateWebRequest: _TypeAlias = UpdateWebRequest  # noqa: Y015
 
 @_typing.final
+class WebAllowList(_message.Message):
+    """The clients that may reach the dashboard.
+    python: skip
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ALLOW_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    host: _builtins.str
+    """Use it instead of `UpdateWebRequest.host`, with which an earlier release would serve everybody."""
+    @_builtins.property
+    def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Addresses and networks (CIDR), at most 64; empty: all."""
+
+    def __init__(
+        self,
+        *,
+        allow: _abc.Iterable[_builtins.str] | None = ...,
+        host: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "host", b"host"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "allow", b"allow", "host", b"host"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__host: _TypeAlias = _typing.Literal["host"]  # noqa: Y015
+    _WhichOneofArgType__host: _TypeAlias = _typing.Literal["_host", b"_host"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__host) -> _WhichOneofReturnType__host | None: ...
+
+Global___WebAllowList: _TypeAlias = WebAllowList  # noqa: Y015
+
+@_typing.final
 class UpdateWebResponse(_message.Message):
     """The settings were stored."""
 
@@ -9239,21 +9277,27 @@ class UpdateWebResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
+    ALLOW_FIELD_NUMBER: _builtins.int
     host: _builtins.str
     """The dashboard's host name; empty: it is disabled."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
 
+    @_builtins.property
+    def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Addresses and networks of the clients that may reach it; empty: all."""
+
     def __init__(
         self,
         *,
         header: _types_pb2.ResponseHeader | None = ...,
         host: _builtins.str = ...,
+        allow: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "host", b"host"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "header", b"header", "host", b"host"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -9297,6 +9341,7 @@ class GetWebResponse(_message.Message):
     NODES_FIELD_NUMBER: _builtins.int
     SESSIONS_FIELD_NUMBER: _builtins.int
     CERTIFICATE_PROBLEM_FIELD_NUMBER: _builtins.int
+    ALLOW_FIELD_NUMBER: _builtins.int
     host: _builtins.str
     """The dashboard's host name; empty: it is disabled."""
     session_ttl_s: _builtins.float
@@ -9323,6 +9368,10 @@ class GetWebResponse(_message.Message):
     def sessions(self) -> _containers.RepeatedCompositeFieldContainer[Global___WebSession]:
         """The newest 1,000 sessions."""
 
+    @_builtins.property
+    def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Addresses and networks of the clients that may reach it; empty: all."""
+
     def __init__(
         self,
         *,
@@ -9334,10 +9383,11 @@ class GetWebResponse(_message.Message):
         nodes: _abc.Iterable[Global___WebNode] | None = ...,
         sessions: _abc.Iterable[Global___WebSession] | None = ...,
         certificate_problem: _builtins.str = ...,
+        allow: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "provider", b"provider"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_problem", b"certificate_problem", "header", b"header", "host", b"host", "mappings", b"mappings", "nodes", b"nodes", "provider", b"provider", "session_ttl_s", b"session_ttl_s", "sessions", b"sessions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "certificate_problem", b"certificate_problem", "header", b"header", "host", b"host", "mappings", b"mappings", "nodes", b"nodes", "provider", b"provider", "session_ttl_s", b"session_ttl_s", "sessions", b"sessions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

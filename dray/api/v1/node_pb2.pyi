@@ -1994,6 +1994,7 @@ class IngressTarget(_message.Message):
     WAIT_S_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
     IS_STOPPED_FIELD_NUMBER: _builtins.int
+    AUTH_VIP_FIELD_NUMBER: _builtins.int
     vip: _builtins.str
     """Its virtual IP; empty: it has none."""
     wait_s: _builtins.int
@@ -2004,6 +2005,8 @@ class IngressTarget(_message.Message):
     """Identifies all routes of the service; the node returns it in `IngressReport`."""
     is_stopped: _builtins.bool
     """The service is stopped: requests get the route's 503 page at once, and are not counted."""
+    auth_vip: _builtins.str
+    """Virtual IP of the service of the route's `forward_auth`; empty: it has none."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service."""
@@ -2021,10 +2024,11 @@ class IngressTarget(_message.Message):
         wait_s: _builtins.int = ...,
         digest: _builtins.bytes = ...,
         is_stopped: _builtins.bool = ...,
+        auth_vip: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["route", b"route", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "is_stopped", b"is_stopped", "route", b"route", "service", b"service", "vip", b"vip", "wait_s", b"wait_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_vip", b"auth_vip", "digest", b"digest", "is_stopped", b"is_stopped", "route", b"route", "service", b"service", "vip", b"vip", "wait_s", b"wait_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1520,6 +1520,8 @@ class IngressRoute(_message.Message):
     GRPC_FIELD_NUMBER: _builtins.int
     SHARED_WITH_FIELD_NUMBER: _builtins.int
     UNAVAILABLE_PAGE_FIELD_NUMBER: _builtins.int
+    ALLOW_FIELD_NUMBER: _builtins.int
+    FORWARD_AUTH_FIELD_NUMBER: _builtins.int
     host: _builtins.str
     """Host name, in lower case; "*.example.com" stands for every name one label longer."""
     port: _builtins.int
@@ -1562,6 +1564,18 @@ class IngressRoute(_message.Message):
     def shared_with(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Patterns of the other projects that may add routes below it, at most 64."""
 
+    @_builtins.property
+    def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Addresses and networks (CIDR) of the clients that may pass, at most 64; empty: all. Since
+        wire_minor 20. With this or `forward_auth`, dray sends and stores `users` with an account ":"
+        and with a colon before each name, so that an earlier release lets nobody pass. Clients need
+        not do so, but must undo it if they remove both.
+        """
+
+    @_builtins.property
+    def forward_auth(self) -> Global___ForwardAuth:
+        """The service that decides about each request. Absent: none. Since wire_minor 20."""
+
     def __init__(
         self,
         *,
@@ -1581,14 +1595,54 @@ class IngressRoute(_message.Message):
         grpc: _builtins.bool = ...,
         shared_with: _abc.Iterable[_builtins.str] | None = ...,
         unavailable_page: _builtins.str = ...,
+        allow: _abc.Iterable[_builtins.str] | None = ...,
+        forward_auth: Global___ForwardAuth | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["forward_auth", b"forward_auth"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body_bytes_max", b"body_bytes_max", "certificate", b"certificate", "compress", b"compress", "grpc", b"grpc", "headers", b"headers", "host", b"host", "path", b"path", "port", b"port", "redirect_from", b"redirect_from", "scheme", b"scheme", "shared_with", b"shared_with", "sticky", b"sticky", "strip_path", b"strip_path", "timeout_s", b"timeout_s", "unavailable_page", b"unavailable_page", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "body_bytes_max", b"body_bytes_max", "certificate", b"certificate", "compress", b"compress", "forward_auth", b"forward_auth", "grpc", b"grpc", "headers", b"headers", "host", b"host", "path", b"path", "port", b"port", "redirect_from", b"redirect_from", "scheme", b"scheme", "shared_with", b"shared_with", "sticky", b"sticky", "strip_path", b"strip_path", "timeout_s", b"timeout_s", "unavailable_page", b"unavailable_page", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___IngressRoute: _TypeAlias = IngressRoute  # noqa: Y015
+
+@_typing.final
+class ForwardAuth(_message.Message):
+    """A service that a route asks about each request. A status of 2xx admits the request, and any
+    other response goes to the client.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    HEADERS_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    """"auth" in the route's project, or "sso/auth" in another."""
+    port: _builtins.int
+    """Port in its containers."""
+    path: _builtins.str
+    """Path and query to request; empty: "/"."""
+    @_builtins.property
+    def headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Headers of its response that the route's service gets, and no client can set; at most 64."""
+
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        port: _builtins.int = ...,
+        path: _builtins.str = ...,
+        headers: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["headers", b"headers", "path", b"path", "port", b"port", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ForwardAuth: _TypeAlias = ForwardAuth  # noqa: Y015
 
 @_typing.final
 class JobRun(_message.Message):

@@ -555,9 +555,10 @@ def _format_route(route: IngressRoute) -> str:
     page = route.unavailable_page.encode()
     summary = f"{len(page)} bytes #{hashlib.sha256(page).hexdigest()[:6]}" if page else ""
     route = dataclasses.replace(route, users=users, unavailable_page=summary)
+    values = {field.name: getattr(route, field.name) for field in dataclasses.fields(route)}
     options = ", ".join(
         f"{_COMPOSE_KEYS_BY_ROUTE_FIELD.get(name, name)}: {_format_field(name, value)}"
-        for name, value in dataclasses.asdict(route).items()
+        for name, value in values.items()
         if value and name not in _ROUTE_ADDRESS_FIELDS
     )
     return f"{route.url} -> port {route.port}" + (f" ({options})" if options else "")

@@ -182,6 +182,7 @@ def find_contradictions(
         yield from _check_network_mode(service)
         if names is not None:
             yield from _check_affinities(service, known)
+            yield from _check_auth_services(service, known)
 
 
 def _describe_multiple_tasks(service: ServiceSpec) -> str:
@@ -455,6 +456,18 @@ def _check_network_mode(service: ServiceSpec) -> Iterator[ValidationProblem]:
         yield ValidationProblem(
             ("services", service.name, "networks"), message, "remove one of them"
         )
+
+
+def _check_auth_services(
+    service: ServiceSpec, names: dict[str, None]
+) -> Iterator[ValidationProblem]:
+    for index, route in enumerate(service.dray.ingress):
+        if (auth := route.forward_auth) and "/" not in auth.service and auth.service not in names:
+            yield ValidationProblem(
+                ("services", service.name, X_DRAY_KEY, "ingress", index),
+                f"forward_auth: there is no service {auth.service!r}",
+                suggest_alternative(auth.service, names),
+            )
 
 
 def _check_affinities(service: ServiceSpec, names: dict[str, None]) -> Iterator[ValidationProblem]:

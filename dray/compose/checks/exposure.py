@@ -8,6 +8,7 @@ from itertools import chain
 from typing import Final, Generic, NamedTuple, TypeVar
 from urllib.parse import unquote
 
+from dray.compose.checks.closed_routes import find_restriction_problem
 from dray.compose.schema.xdray_keys import LIST_LENGTH_MAX, RESOURCE_SECTIONS, X_DRAY_KEY
 from dray.model import IngressRoute, IngressScheme, ProjectSpec, ServiceSpec
 
@@ -82,7 +83,11 @@ def route_problem(route: IngressRoute) -> tuple[str, str] | None:
         return f"{route.path!r} is not a path prefix", "write it as /shop/images"
     if route.certificate and route.scheme is not IngressScheme.HTTPS:
         return "a certificate needs https", "remove one of them"
-    return _route_option_problem(route) or find_pattern_problem(route.shared_with)
+    return (
+        find_restriction_problem(route)
+        or _route_option_problem(route)
+        or find_pattern_problem(route.shared_with)
+    )
 
 
 def _route_option_problem(route: IngressRoute) -> tuple[str, str] | None:

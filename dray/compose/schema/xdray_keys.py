@@ -261,6 +261,29 @@ GPU_KEYS: Final = (
     KeySpec("models", XDrayValueKind.STRING_LIST, "Accepted models; any by default."),
 )
 
+_FORWARD_AUTH_KEYS: Final = (
+    KeySpec(
+        "service",
+        XDrayValueKind.STRING,
+        'The service to ask; "sso/auth" for one of another project.',
+        required=True,
+    ),
+    KeySpec(
+        "port",
+        XDrayValueKind.INTEGER,
+        "Port in its containers.",
+        minimum=1,
+        maximum=65_535,
+        required=True,
+    ),
+    KeySpec("path", XDrayValueKind.STRING, "Path and query to request; / by default."),
+    KeySpec(
+        "headers",
+        XDrayValueKind.STRING_LIST,
+        "Headers of its response to pass on, such as Remote-User; clients cannot set them.",
+    ),
+)
+
 INGRESS_KEYS: Final = (
     KeySpec(
         "host",
@@ -300,6 +323,17 @@ INGRESS_KEYS: Final = (
         "users",
         XDrayValueKind.LABELS,
         "Basic authentication: user names and their bcrypt password hashes.",
+    ),
+    KeySpec(
+        "allow",
+        XDrayValueKind.STRING_LIST,
+        "Addresses and ranges of the only clients to admit: 192.0.2.0/24, 2001:db8::/32.",
+    ),
+    KeySpec(
+        "forward_auth",
+        XDrayValueKind.MAPPING,
+        "A service that is asked about each request; a status of 2xx admits it.",
+        nested_keys=_FORWARD_AUTH_KEYS,
     ),
     KeySpec("headers", XDrayValueKind.LABELS, "Headers to add to every response."),
     KeySpec(

@@ -32,6 +32,7 @@ from dray.node.features.ingress.core.isolation import (
     Part,
     find_rejected_parts,
     list_loaded_routes,
+    omit_newly_closed,
     omit_rejected,
     split_config,
 )
@@ -172,7 +173,9 @@ class ProxyConfigurator:
         loaded = self._loaded_config
         accepted = omit_rejected(config, loaded, self._rejected_parts)
         if is_stuck:
-            accepted = loaded if loaded.is_served else _omit_all_parts(config)
+            accepted = (
+                omit_newly_closed(loaded, config) if loaded.is_served else _omit_all_parts(config)
+            )
         data = self._render_config(accepted)
         if data == self._written_data:
             return

@@ -73,6 +73,10 @@ from dray.scheduler.features.volumes.core.releases import (
 )
 from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
+from dray.scheduler.state.core.ingress.closed_routes import (
+    check_new_closed_routes,
+    list_route_warnings,
+)
 from dray.scheduler.state.core.lookup import find_project, project_spec, services_of
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -133,6 +137,8 @@ class ProjectWriteHandlers(Handlers):
             await asyncio.to_thread(check_project, spec)
         elif not request.is_partial:  # else it is checked with the rest of the project
             check_project(spec)
+        if any(route.is_closed for service in spec.services for route in service.dray.ingress):
+            check_new_closed_routes(self._states.current(), spec.name, spec.services)
         for _ in range(_CONTENT_CONFLICT_ATTEMPTS_MAX):
             before = self._environment.mirror.snapshot
             try:
@@ -159,6 +165,7 @@ class ProjectWriteHandlers(Handlers):
                 *list_replaced_directory_warnings(before, snapshot, spec.name),
                 *list_tenant_directory_warnings(before, snapshot, spec.name),
                 *list_missing_target_warnings(snapshot, spec),
+                *list_route_warnings(before, snapshot, spec.name),
                 *list_ipv6_warnings(snapshot.cluster, spec, deployed),
                 *list_set_notes(before, result.state, spec.name, self._environment.ids),
             )

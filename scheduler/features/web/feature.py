@@ -30,6 +30,10 @@ from dray.scheduler.features.web.core.settings import (
     update_settings,
 )
 from dray.scheduler.features.web.core.status import describe_web
+from dray.scheduler.state.core.ingress.closed_routes import (
+    check_can_close_routes,
+    list_balancer_warnings,
+)
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.web_records import WebRecord
@@ -56,12 +60,19 @@ class WebHandlers(Handlers):
         if request.HasField("provider"):
             provider = from_proto(request.provider, WebProvider, name="provider")
             provider = replace(provider, issuer_ca=extract_issuer_cas(provider.issuer_ca))
+        host = request.host if request.HasField("host") else None
+        if request.allow_list.HasField("host"):
+            host = request.allow_list.host
+        allow = tuple(request.allow_list.allow) if request.HasField("allow_list") else None
+        if allow:
+            check_can_close_routes(self._states.current(), "the dashboard")
         change = WebChange(
-            request.host if request.HasField("host") else None,
+            host,
             request.session_ttl_s if request.HasField("session_ttl_s") else None,
             provider,
             request.client_secret,
             [from_proto(item, WebMapping) for item in request.mappings[: MAPPINGS_MAX + 1]],
+            allow,
         )
 
         def add_key(record: WebRecord) -> WebRecord:
@@ -77,7 +88,11 @@ class WebHandlers(Handlers):
         if provider is not None and provider.issuer:  # a wrong one must not replace a working one
             complete_provider(provider, request.client_secret)
             await self._call_provider(partial(_discover, provider))
-        return await self._writer.commit_or_dry_run(request, draft)
+        result = await self._writer.commit_or_dry_run(request, draft)
+        snapshot = result.state.snapshot
+        return result.with_warnings(
+            [*list_balancer_warnings(snapshot, "the dashboard", allow or ())]
+        )
 
     @Rpc("GetWeb", Right.READ, Routing.PREFER_LEADER)
     async def _get(self, request: cluster_pb2.GetWebRequest) -> HandlerResult:

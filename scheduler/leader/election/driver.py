@@ -14,6 +14,7 @@ from typing import Final, TypeAlias, assert_never
 
 from dray.addresses import HostPort
 from dray.clock import Clock
+from dray.convert import WIRE_MINOR
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.model import NO_EPOCH, Epoch, StoreRevision
@@ -348,6 +349,7 @@ class Election:
             candidate.node_id,
             self._clock.unix_s(),
             READ_FORMAT_VERSION,
+            wire_minor=WIRE_MINOR,
         )
         put = Put(scheduler_key(candidate.scheduler_id), encode(record), lease)
         before = self._mirror.revision

@@ -15,6 +15,7 @@ from dray.cluster import older_wording
 from dray.cluster.ingress import PROXY
 from dray.cluster.node_messages import LoadedRoutes
 from dray.cluster.port_reports import PortRefusal, digest_ports
+from dray.cluster.route_locks import is_locked
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
     NetworkMode,
@@ -34,6 +35,7 @@ from dray.scheduler.state.core.ingress.routes import (
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SlotState, Task
+from dray.wire_versions import WireMinor
 
 CONFIRMATION_TIMEOUT_S: Final = 15.0  # from a task's start; one slow node must not block deploys
 _ALL_PORTS: Final = ""
@@ -186,12 +188,21 @@ def describe_unconfirmed_routes(
     if not proxies or service not in snapshot.services:
         return {}
     wanted = digest_service_routes(snapshot, service)
+    routes = snapshot.services[service].spec.dray.ingress
+    if locked := next(filter(is_locked, routes), None):
+        cause = "an earlier release of dray has dropped its restriction; run `dray up`"
+        return {f"{locked.url} refuses all requests: {cause}": True}
+    is_closed = any(route.is_closed for route in routes)
     names_by_cause: defaultdict[tuple[str, bool], list[str]] = defaultdict(list)
     for item in proxies:
         node, record = observed.nodes.get(item.node_id), snapshot.nodes.get(item.node_id)
         if node is None or record is None or node.condition in _LOST_CONDITIONS:
             continue
         if observed.is_task_broken(item.task.task_id):
+            continue
+        if is_closed and node.info and 0 < node.info.wire_minor < WireMinor.CLOSED_ROUTES:
+            cause = ", whose earlier release of dray refuses all requests to closed routes"
+            names_by_cause[cause, True].append(record.name)
             continue
         if node.routes is None:  # an older node never reports them
             if wanted and (node.is_catching_up or node.condition is NodeCondition.UNKNOWN):

@@ -81,6 +81,7 @@ class SchedulerRecord:
         store_signer: Id of the CA that signed the certificate of its host's etcd; empty: there is
             no managed etcd there, or an older release started it.
         store_trusted: Ids of the CAs that this etcd trusts until it restarts.
+        wire_minor: The minor version of the wire protocol that it speaks; 0: one before 20.
     """
 
     scheduler_id: SchedulerId
@@ -92,6 +93,7 @@ class SchedulerRecord:
     backup_problem: str = ""
     store_signer: str = ""
     store_trusted: tuple[str, ...] = ()
+    wire_minor: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from dray.views import WebMapping, WebProvider, WebSession
 
@@ -26,6 +26,8 @@ class WebRecord:
         certificate: That token's own CA, PEM.
         provider: The OpenID provider; without an issuer there is none.
         client_secret: The secret of the client there, encrypted unless `sealed_by` is 0.
+        allow: Addresses and networks of the clients that may reach it; empty: all.
+        closed_host: Only in the stored form; see `hide_closed_host`.
     """
 
     host: str = ""
@@ -37,6 +39,18 @@ class WebRecord:
     client_secret: bytes = field(default=b"", repr=False)
     sealed_by: int = 0
     mappings: tuple[WebMappingRecord, ...] = ()
+    allow: tuple[str, ...] = ()
+    closed_host: str = ""
+
+
+def hide_closed_host(record: WebRecord) -> WebRecord:
+    """Return the stored form, which an earlier release, ignoring `allow`, takes as disabled."""
+    return replace(record, host="", closed_host=record.host) if record.allow else record
+
+
+def restore_closed_host(record: WebRecord) -> WebRecord:
+    """Return a stored record for use."""
+    return replace(record, host=record.closed_host or record.host, closed_host="")
 
 
 @dataclass(frozen=True, slots=True)

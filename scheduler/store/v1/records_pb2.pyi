@@ -110,6 +110,7 @@ class SchedulerRecord(_message.Message):
     BACKUP_PROBLEM_FIELD_NUMBER: _builtins.int
     STORE_SIGNER_FIELD_NUMBER: _builtins.int
     STORE_TRUSTED_FIELD_NUMBER: _builtins.int
+    WIRE_MINOR_FIELD_NUMBER: _builtins.int
     scheduler_id: _builtins.bytes
     """The scheduler."""
     address: _builtins.str
@@ -130,6 +131,8 @@ class SchedulerRecord(_message.Message):
     """Id of the authority that has signed what its machine's etcd shows. Empty: dray does not run one
     there, or an older release started it.
     """
+    wire_minor: _builtins.int
+    """The minor version of the wire protocol that it speaks; 0: one before 20."""
     @_builtins.property
     def store_trusted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of the authorities that this etcd trusts until it starts again, at most 8."""
@@ -146,10 +149,11 @@ class SchedulerRecord(_message.Message):
         backup_problem: _builtins.str = ...,
         store_signer: _builtins.str = ...,
         store_trusted: _abc.Iterable[_builtins.str] | None = ...,
+        wire_minor: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "node_id", b"node_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "address", b"address", "backup_problem", b"backup_problem", "node_id", b"node_id", "reads", b"reads", "scheduler_id", b"scheduler_id", "since_unix_s", b"since_unix_s", "store_signer", b"store_signer", "store_trusted", b"store_trusted", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "address", b"address", "backup_problem", b"backup_problem", "node_id", b"node_id", "reads", b"reads", "scheduler_id", b"scheduler_id", "since_unix_s", b"since_unix_s", "store_signer", b"store_signer", "store_trusted", b"store_trusted", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__node_id: _TypeAlias = _typing.Literal["node_id"]  # noqa: Y015
     _WhichOneofArgType__node_id: _TypeAlias = _typing.Literal["_node_id", b"_node_id"]  # noqa: Y015
@@ -2831,6 +2835,8 @@ class WebRecord(_message.Message):
     CLIENT_SECRET_FIELD_NUMBER: _builtins.int
     SEALED_BY_FIELD_NUMBER: _builtins.int
     MAPPINGS_FIELD_NUMBER: _builtins.int
+    ALLOW_FIELD_NUMBER: _builtins.int
+    CLOSED_HOST_FIELD_NUMBER: _builtins.int
     host: _builtins.str
     """Its host name; empty: it is disabled."""
     key: _builtins.str
@@ -2845,6 +2851,8 @@ class WebRecord(_message.Message):
     """The secret of the client there, encrypted unless `sealed_by` is 0."""
     sealed_by: _builtins.int
     """Number of the key that encrypted it."""
+    closed_host: _builtins.str
+    """With `allow`, the host name is stored here, so that an earlier release takes it as disabled."""
     @_builtins.property
     def provider(self) -> _cluster_pb2.WebProvider:
         """The OpenID provider; without an issuer there is none."""
@@ -2852,6 +2860,10 @@ class WebRecord(_message.Message):
     @_builtins.property
     def mappings(self) -> _containers.RepeatedCompositeFieldContainer[Global___WebMappingRecord]:
         """Who may log in through the provider."""
+
+    @_builtins.property
+    def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Addresses and networks of the clients that may reach it; empty: all."""
 
     def __init__(
         self,
@@ -2865,10 +2877,12 @@ class WebRecord(_message.Message):
         client_secret: _builtins.bytes = ...,
         sealed_by: _builtins.int = ...,
         mappings: _abc.Iterable[Global___WebMappingRecord] | None = ...,
+        allow: _abc.Iterable[_builtins.str] | None = ...,
+        closed_host: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["provider", b"provider"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "client_secret", b"client_secret", "host", b"host", "key", b"key", "key_id", b"key_id", "mappings", b"mappings", "provider", b"provider", "sealed_by", b"sealed_by", "session_ttl_s", b"session_ttl_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "certificate", b"certificate", "client_secret", b"client_secret", "closed_host", b"closed_host", "host", b"host", "key", b"key", "key_id", b"key_id", "mappings", b"mappings", "provider", b"provider", "sealed_by", b"sealed_by", "session_ttl_s", b"session_ttl_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

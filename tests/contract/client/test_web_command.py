@@ -15,17 +15,18 @@ from dray.cluster.web import WEB_SERVICE, hash_secret, mark_as_served
 from dray.convert import from_proto, to_proto
 from dray.daemon.log import get_logger
 from dray.model import SlotKey
+from dray.names import SchedulerId
 from dray.scheduler.features.ingress.config_push import _build_config
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import ingress_key
-from dray.scheduler.store.core.records import IngressKey
+from dray.scheduler.store.core.keys import ingress_key, scheduler_key
+from dray.scheduler.store.core.records import IngressKey, SchedulerRecord
 from dray.scheduler.store.interface import Put
 from tests.contract.client.certificate_issuing import user
 from tests.contract.client.cli_users import Person, administered
 from tests.contract.client.deploy_keys import CA, NOW_S
 from tests.contract.client.in_process_dashboard import HOST
 from tests.contract.client.rig import with_nodes
-from tests.support.builders import a_task, node_id
+from tests.support.builders import a_task, an_id, node_id
 
 
 def report_route(made, digest):
@@ -69,3 +70,27 @@ async def test_web_enable_succeeds_only_once_the_nodes_serve_the_dashboard(tmp_p
         assert (shown["problems"], shown["mappings"][0]["group"]) == ([], "sre")
         await admin.does("web", "disable")
         assert not (await root.get_ingress()).routes
+
+
+@pytest.mark.slow
+async def test_the_dashboards_address_list_stays_until_it_is_replaced(tmp_path):
+    """A mistyped list is refused, as is any while a manager runs an earlier release."""
+    admin = await asyncio.to_thread(Person, tmp_path / "admin")
+    async with administered(CA, admin) as made, made.client(tls=user(CA, "root")) as root:
+        await root.apply_project(proxy_project(IMAGE, Acme(), is_everywhere=True))
+
+        async def enable(*flags):
+            status, _, _ = await admin.run("web", "enable", HOST, "--detach", *flags)
+            (route,) = (await root.get_ingress()).routes
+            return bool(status), route.route.allow
+
+        office = ("192.0.2.0/24", "2001:db8::1")
+        assert await enable("--allow", ",".join(office)) == (False, office)
+        assert await enable() == (False, office)
+        assert await enable("--allow", "") == (True, office)
+        assert await enable("--allow", "192.0.2.1/24") == (True, office)
+        assert "allow 192.0.2.0/24" in (await admin.run("ingress", "status"))[1]
+        assert await enable("--allow", "any") == (False, ())
+        older = SchedulerRecord(SchedulerId(an_id(9)), "192.0.2.9:7400")
+        await made.write(Put(scheduler_key(older.scheduler_id), encode(older)))
+        assert await enable("--allow", office[0]) == (True, ())

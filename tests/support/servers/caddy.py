@@ -219,9 +219,14 @@ class Replica:
                 self.requests.append(request)
                 if " /crash " in request.start_line or (is_reused and self.stops_on_reuse):
                     self._stop()
-                elif "upgrade" in request.headers:
-                    writer.write(b"HTTP/1.1 101 OK\r\nConnection: Upgrade\r\n")
-                    writer.write(b"Upgrade: websocket\r\n\r\n")
-                elif " /hang " not in request.start_line:
-                    writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+                else:
+                    writer.write(self.build_response(request))
                 is_reused = True
+
+    def build_response(self, request: Message) -> bytes:
+        """Return what to send; empty: nothing."""
+        if "upgrade" in request.headers:
+            return b"HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+        if " /hang " in request.start_line:
+            return b""
+        return b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"

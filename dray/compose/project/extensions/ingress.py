@@ -10,9 +10,17 @@ import re
 from typing import Final
 
 from dray.addresses import is_ip
+from dray.compose.checks.closed_routes import find_auth_problem, find_network_problem
 from dray.compose.project.reader import ConfigCursor
 from dray.compose.schema.xdray_keys import X_DRAY_KEY
-from dray.model import IngressRoute, IngressScheme, PortProtocol, PublishedPort, PublishMode
+from dray.model import (
+    ForwardAuth,
+    IngressRoute,
+    IngressScheme,
+    PortProtocol,
+    PublishedPort,
+    PublishMode,
+)
 
 X_PORTS_KEY: Final = "x-ports"
 _HOST_PORT_SUFFIX: Final = "@host"
@@ -70,7 +78,7 @@ def _convert_route(cursor: ConfigCursor) -> IngressRoute | None:
     """Return a route as it is written; `route_problem` says whether it is sound."""
     if not isinstance(cursor.value, dict):
         return _parse_short_route(cursor)
-    return IngressRoute(
+    route = IngressRoute(
         cursor.child("host").as_str().lower(),
         cursor.child("port").as_int(),
         cursor.child("path").as_str().rstrip("/"),
@@ -87,7 +95,34 @@ def _convert_route(cursor: ConfigCursor) -> IngressRoute | None:
         cursor.child("grpc").as_bool(),
         cursor.child("shared_with").as_strings(),
         cursor.child("unavailable_page").as_str(),
+        _convert_allow(cursor.child("allow")),
+        _convert_forward_auth(cursor.child("forward_auth")),
     )
+    return None if cursor.path in cursor.state.error_paths_and_ancestors else route
+
+
+def _convert_allow(cursor: ConfigCursor) -> tuple[str, ...]:
+    """Return an address list. The model's empty one admits everybody, so a file's is an error."""
+    if cursor.is_set and not cursor.items():
+        cursor.report_load_error("is empty", "list an address, or remove it to admit everybody")
+    for item in cursor.items():
+        if problem := find_network_problem(item.as_str()):
+            item.report_load_error(*problem)
+    return cursor.as_strings()
+
+
+def _convert_forward_auth(cursor: ConfigCursor) -> ForwardAuth | None:
+    if not cursor.is_set:
+        return None
+    auth = ForwardAuth(
+        cursor.child("service").as_str(),
+        cursor.child("port").as_int(),
+        cursor.child("path").as_str(),
+        cursor.child("headers").as_strings(),
+    )
+    if problem := find_auth_problem(auth):
+        cursor.report_load_error(*problem)
+    return auth
 
 
 def _parse_short_route(cursor: ConfigCursor) -> IngressRoute | None:

@@ -13,17 +13,25 @@ import hashlib
 import json
 from collections.abc import Iterable, Sequence
 from typing import Final
+from urllib.parse import unquote
 
 from dray.cluster.ingress import REQUESTS, SOCKET
 from dray.cluster.node_messages import IngressCertificate, IngressConfig, IngressTarget
+from dray.cluster.route_locks import is_restricted
 from dray.cluster.web import WEB_SERVICE, WEB_SOCKET
 from dray.model import IngressRoute, IngressScheme
-from dray.names import dns_label
-from dray.node.dns.core.names import TASKS_LABEL, ZONE_NAME
 from dray.node.features.ingress.core.requests import (
     SAMPLE_EVERY_NTH,
     SAMPLING_THRESHOLD_PER_S,
+    build_log_tag_handler,
     route_log_tag,
+)
+from dray.node.features.ingress.core.restrictions import (
+    build_dot_segment_routes,
+    build_guard_handlers,
+    build_visitor_routes,
+    collect_identity_headers,
+    match_path_loosely,
 )
 from dray.node.features.ingress.core.unavailable import build_unavailable_handler
 from dray.node.features.ingress.core.upstreams import (
@@ -36,6 +44,7 @@ from dray.node.features.ingress.core.upstreams import (
     build_client_routes,
     build_proxy_handler,
     build_server_options,
+    format_dns_name,
 )
 
 ADMIN_HOST_HEADER: Final = "dray"  # of the daemon's requests to the proxy
@@ -73,9 +82,16 @@ def build_caddy_config(
     refresh_ms = min(max(DNS_REFRESH_MIN_MS, len(config.targets)), DNS_REFRESH_MAX_MS)
     request_headers = FORWARDED_HEADERS if config.trusted_proxies else {}
     proxy = ProxySettings(
-        resolver, refresh_ms, is_recent, request_headers, f"{directory}/{WEB_SOCKET}"
+        resolver,
+        refresh_ms,
+        is_recent,
+        request_headers,
+        f"{directory}/{WEB_SOCKET}",
+        config.kept_headers,
+        collect_identity_headers(config.targets),
     )
     client_routes = build_client_routes(config.trusted_proxies, is_recent=is_recent)
+    client_routes += build_visitor_routes(config)
     # Caddy must not obtain certificates itself.
     common: Json = {"automatic_https": {"disable": True}, "logs": {}}
     servers = {
@@ -239,7 +255,7 @@ def _sort_targets(targets: Iterable[IngressTarget]) -> list[IngressTarget]:
         key=lambda target: (
             target.route.host[0] == "*",
             target.route.host,
-            -len(target.route.path),
+            -len(unquote(target.route.path)),
         ),
     )
 
@@ -314,19 +330,21 @@ def _build_routes(
     Each proxy handler adds a millisecond to every reload. With many routes, those without options
     share one handler per waiting time: they set variables, which the last routes read.
     """
-    optionless = [target for target in targets if target.vip and not _needs_own_handler(target)]
+    optionless = [
+        target for target in targets if target.vip and not _needs_own_handler(target, proxy)
+    ]
     shared = optionless if len(optionless) >= SHARED_HANDLER_ROUTES_MIN else []
     shared_ids = set(map(id, shared))
-    routes = [*before]
+    routes = [*before, *build_dot_segment_routes(targets)]
     for target in targets:
-        match = _build_route_matcher(target.route)
+        matchers = _build_route_matchers(target.route)
         if https_condition and target.route.scheme is IngressScheme.HTTPS:
-            match |= https_condition
+            matchers = [matcher | https_condition for matcher in matchers]
         if id(target) in shared_ids:
-            routes.append({"match": [match], "handle": [_build_variables_handler(target)]})
+            routes.append({"match": matchers, "handle": [_build_variables_handler(target)]})
         else:
-            handlers = _build_own_handlers(target, proxy)
-            routes.append({"match": [match], "handle": handlers, "terminal": True})
+            handlers = [*build_guard_handlers(target, proxy), *_build_own_handlers(target, proxy)]
+            routes.append({"match": matchers, "handle": handlers, "terminal": True})
     # A wildcard redirect takes no requests from an exact name.
     routes.sort(key=lambda item: all(name[0] == "*" for name in item["match"][0]["host"]))
     routes += [*after, {"handle": [{"handler": "static_response", "status_code": 404}]}]
@@ -341,7 +359,7 @@ def _build_variables_handler(target: IngressTarget) -> Json:
     """Return the handler that sets the variables which a shared route reads."""
     return {
         "handler": "vars",
-        "to": _upstream_dns_name(target),
+        "to": format_dns_name(target.service),
         "port": str(target.route.port),
         "vip": target.vip,
         "wait": str(target.wait_s or DEFAULT_WAIT_S),
@@ -357,36 +375,26 @@ def _build_shared_route(wait_s: int, proxy: ProxySettings) -> Json:
     }
 
 
-def _needs_own_handler(target: IngressTarget) -> bool:
+def _needs_own_handler(target: IngressTarget, proxy: ProxySettings) -> bool:
     route = target.route
+    if route.is_closed or target.service in proxy.identity_headers:
+        return True
     options = (route.sticky, route.grpc, route.timeout_s, route.unavailable_page)
     return target.is_stopped or any(options) or bool(_build_middleware_handlers(route))
 
 
-def _build_route_matcher(route: IngressRoute) -> Json:
-    match: Json = {"host": [route.host]}
-    if route.path:
-        match["path"] = [route.path, f"{route.path}/*"]
-    return match
-
-
-def _upstream_dns_name(target: IngressTarget) -> str:
-    """Return the DNS name that resolves to a service's containers."""
-    service = target.service
-    return f"{TASKS_LABEL}.{dns_label(service.service)}.{service.project}.{ZONE_NAME}."
+def _build_route_matchers(route: IngressRoute) -> list[Json]:
+    """Return the matchers of a route; one of them must hold."""
+    if not route.path:
+        return [{"host": [route.host]}]
+    exact: Json = {"path": [route.path, f"{route.path}/*"]}
+    paths = [exact, match_path_loosely(route.path)] if is_restricted(route) else [exact]
+    return [{"host": [route.host], **path} for path in paths]
 
 
 def _log_tag_handler(tag: str) -> Json:
-    """Return the handler that adds the route and the upstream to the request log.
-
-    In Caddy 2.6 the user id is the only field of that log that a route can set.
-    """
-    return {
-        "handler": "map",
-        "source": "-",
-        "destinations": ["{http.auth.user.id}"],
-        "mappings": [{"input": "-", "outputs": [f"{tag} {_UPSTREAM_LOG_PLACEHOLDERS}"]}],
-    }
+    """Return the handler that adds the route and the upstream to the request log."""
+    return build_log_tag_handler(f"{tag} {_UPSTREAM_LOG_PLACEHOLDERS}")
 
 
 def _build_own_handlers(target: IngressTarget, proxy: ProxySettings) -> list[Json]:
@@ -396,7 +404,7 @@ def _build_own_handlers(target: IngressTarget, proxy: ProxySettings) -> list[Jso
         page = build_unavailable_handler(route.unavailable_page)
         return [*_build_middleware_handlers(route), page]
     upstream = Upstream(
-        _upstream_dns_name(target),
+        format_dns_name(target.service),
         str(route.port),
         target.vip,
         target.wait_s or DEFAULT_WAIT_S,

@@ -18,6 +18,7 @@ from dray.cluster.node_messages import (
     IngressTarget,
     LoadedRoutes,
 )
+from dray.cluster.route_locks import is_restricted
 from dray.model import IngressScheme, ServiceKey
 
 # With so many offenders, a project's other failing parts are rejected in groups. This bounds the
@@ -92,12 +93,34 @@ def omit_rejected(
 
 
 def _can_stand_in(old: Part, new: Part) -> bool:
-    """Return whether an old part uses no name or address that may be another project's by now."""
+    """Return whether an old part is as closed, and uses no name or address of another project."""
     old_claims, new_claims = (
         {(target.vip, claim) for target in part.targets for claim in target.route.claims}
         for part in (old, new)
     )
-    return old_claims <= new_claims and old.services <= new.services
+    return old_claims <= new_claims and old.services <= new.services and _is_as_closed(old, new)
+
+
+def _is_as_closed(old: Part, new: Part) -> bool:
+    """Return whether an old part has each restriction of the new one."""
+    old_restrictions, new_restrictions = (
+        {
+            (target.route.url, target.route.allow, target.route.forward_auth, target.auth_vip)
+            for target in part.targets
+            if is_restricted(target.route)
+        }
+        for part in (old, new)
+    )
+    return new_restrictions <= old_restrictions
+
+
+def omit_newly_closed(loaded: IngressConfig, wanted: IngressConfig) -> IngressConfig:
+    """Return the loaded configuration without the services whose restrictions have changed."""
+    newest = {part.name: part for part in split_config(wanted)}
+    parts = (
+        part for part in split_config(loaded) if _is_as_closed(part, newest.get(part.name, part))
+    )
+    return _join_parts(loaded, list(parts))
 
 
 def find_rejected_parts(config: IngressConfig, loaded: IngressConfig) -> Search:

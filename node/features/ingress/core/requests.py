@@ -11,7 +11,7 @@ import enum
 import json
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
 from dray.cluster.node_messages import IngressTarget, RequestReport
 from dray.model import DURATIONS_S, RouteRequests, ServiceKey
@@ -58,6 +58,19 @@ def route_log_tag(target: IngressTarget) -> str:
     return f"{service.project}/{service.service} {target.route.url}"
 
 
+def build_log_tag_handler(text: str) -> dict[str, Any]:
+    """Return the Caddy handler that adds a text to the request's log line; the first one counts.
+
+    In Caddy 2.6 the user id is the only field of that log that a route can set.
+    """
+    return {
+        "handler": "map",
+        "source": "-",
+        "destinations": ["{http.auth.user.id}"],
+        "mappings": [{"input": "-", "outputs": [text]}],
+    }
+
+
 def split_into_reports(counts: Iterable[RouteRequests]) -> Iterator[RequestReport]:
     """Yield at least one report; each fits in a message, however long the routes' paths are."""
     batch: list[RouteRequests] = []
@@ -102,6 +115,8 @@ class RequestCounter:
             except (ValueError, LookupError, TypeError):
                 continue  # not from a route, or truncated when the file rotated
             project, _, service = name.partition("/")
+            if not service:  # refused before a route was chosen
+                continue
             key = ServiceKey(project, service)
             task_id = task_of(key, upstream.rpartition(":")[0].strip("[]")) if upstream else None
             self._add_requests(

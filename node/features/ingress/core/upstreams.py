@@ -18,10 +18,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
 from dray.cluster.node_messages import IngressConfig
+from dray.model import ServiceKey
+from dray.names import dns_label
+from dray.node.dns.core.names import TASKS_LABEL, ZONE_NAME
 from dray.node.features.ingress.core.unavailable import build_unavailable_handler
 
 Json: TypeAlias = dict[str, Any]
@@ -30,6 +33,11 @@ Json: TypeAlias = dict[str, Any]
 # stopping container gets its signal only when its connections are closed.
 IDLE_TIMEOUT_S: Final = 2
 IDLE_CONNECTIONS_MAX: Final = 32  # per container; with an idle timeout Caddy defaults to two
+_POOLED: Final[Json] = {
+    "idle_timeout": f"{IDLE_TIMEOUT_S}s",
+    "max_idle_conns_per_host": IDLE_CONNECTIONS_MAX,
+    "probe_interval": "30s",
+}
 DIAL_TIMEOUT_S: Final = 1
 RETRY_INTERVAL_MS: Final = 250  # without containers each retry costs a DNS query
 STREAM_CLOSE_DELAY_H: Final = 24  # how long a WebSocket outlives a configuration reload
@@ -38,6 +46,11 @@ STREAM_CLOSE_DELAY_H: Final = 24  # how long a WebSocket outlives a configuratio
 _REFUSING_ADDRESS: Final = "127.0.0.1:0"
 _CONNECT_ERROR_PATTERN: Final = "^dial "
 _MATCH_NOTHING: Final[Json] = {"not": [{}]}
+PASS_ERROR_ON: Final[Json] = {
+    "handler": "error",
+    "status_code": "{http.error.status_code}",
+    "error": "{http.error.message}",
+}
 
 CLIENT_SCHEME: Final = "{http.vars.scheme}"
 MATCH_CLIENT_USES_HTTPS: Final[Json] = {"vars": {"scheme": ["https"]}}
@@ -65,6 +78,8 @@ class ProxySettings:
         keeps_streams_on_reload: WebSockets outlive a reload. Caddy 2.6 rejects that.
         request_headers: Headers to set on every request.
         web_socket_path: The socket of the dashboard's server.
+        kept_headers: Request headers with an underscore or a dot that are not dropped.
+        identity_headers: The headers that each service gets from forward authentication.
     """
 
     resolver_address: str
@@ -72,6 +87,8 @@ class ProxySettings:
     keeps_streams_on_reload: bool
     request_headers: Mapping[str, str]
     web_socket_path: str = ""
+    kept_headers: tuple[str, ...] = ()
+    identity_headers: Mapping[ServiceKey, frozenset[str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,14 +117,25 @@ class Upstream:
     unavailable_page: str = ""
 
 
+def format_dns_name(service: ServiceKey) -> str:
+    """Return the DNS name that resolves to a service's containers."""
+    return f"{TASKS_LABEL}.{dns_label(service.service)}.{service.project}.{ZONE_NAME}."
+
+
+def build_quick_proxy_handler(upstream: Upstream, settings: ProxySettings) -> Json:
+    """Return one `reverse_proxy` handler that retries failed connects, and raises its errors."""
+    handler = _build_reverse_proxy(upstream, settings, keep_alive=_POOLED)
+    handler["load_balancing"] |= {
+        "try_duration": f"{upstream.wait_s}s",
+        "try_interval": f"{RETRY_INTERVAL_MS}ms",
+        "retry_match": [_MATCH_NOTHING],
+    }
+    return handler
+
+
 def build_proxy_handler(upstream: Upstream, settings: ProxySettings) -> Json:
     """Return a handler that tries once, and after a failed connect retries on new connections."""
-    pooled = {
-        "idle_timeout": f"{IDLE_TIMEOUT_S}s",
-        "max_idle_conns_per_host": IDLE_CONNECTIONS_MAX,
-        "probe_interval": "30s",
-    }
-    first_attempt = _build_reverse_proxy(upstream, settings, keep_alive=pooled)
+    first_attempt = _build_reverse_proxy(upstream, settings, keep_alive=_POOLED)
     retries = _build_retries(
         upstream,
         settings,
@@ -151,14 +179,9 @@ def _catch_connect_error(handler: Json, fallback: Json) -> Json:
     is_connect_error = {
         "vars_regexp": {"{http.error.message}": {"pattern": _CONNECT_ERROR_PATTERN}}
     }
-    pass_error_on = {
-        "handler": "error",
-        "status_code": "{http.error.status_code}",
-        "error": "{http.error.message}",
-    }
     error_routes = [
         {"match": [is_connect_error], "handle": [fallback]},
-        {"handle": [pass_error_on]},
+        {"handle": [PASS_ERROR_ON]},
     ]
     return {
         "handler": "subroute",

@@ -312,9 +312,10 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.JobRun: _classify("job number due_unix_s stopped is_attached is_standalone"),
     model.IngressRoute: _classify(
         "port scheme certificate strip_path body_bytes_max timeout_s sticky compress grpc "
-        "shared_with unavailable_page",  # nodes escape the page's placeholders
+        "allow forward_auth shared_with unavailable_page",  # nodes escape the page's placeholders
         **dict.fromkeys(("host", "path", "redirect_from", "users", "headers"), _ROUTE),
     ),
+    model.ForwardAuth: _classify("service port path headers"),  # see `ownership.auth_services`
 }
 """For each class of the model, the rule of each field; None: any value is safe."""
 

@@ -17,6 +17,7 @@ from dray.cluster.ingress import PROXY_PORTS, with_ports_of_proxy
 from dray.cluster.ports import DAEMON_PORTS
 from dray.errors import PermissionDenied
 from dray.model import MountKind, PortProtocol, ProjectSpec, PublishedPort, PublishMode, ServiceSpec
+from dray.scheduler.commands.core.ownership.auth_services import check_auth_services
 from dray.scheduler.commands.core.ownership.claims import (
     Claim,
     ClaimKind,
@@ -70,6 +71,7 @@ def check_ownership(
     old_ports = {port for spec in before for port in spec.ports}
     ports = [(spec.name, port) for spec in services for port in spec.ports if port not in old_ports]
     rights = WriterRights(snapshot, project, user)
+    check_auth_services(snapshot, rights, before, services, is_whole=whole is not None)
     if ports and rights.is_tenant:
         check_tenant_ports(snapshot, ports, rights)
     has_new_claims = bool(ports) or any(claim.route or ownership.can_race(claim) for claim in added)

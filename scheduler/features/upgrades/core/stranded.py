@@ -16,6 +16,7 @@ _BUILD_TIME: Final = re.compile(r"\+(\d{14})\.g")
 _PROTECTION_DEFAULTS: Final = "20270101154345"
 _SERVER_DIRECTORIES: Final = "20270102093716"
 _ENTRY_NODES: Final = "20270102182613"
+_CLOSED_ROUTES: Final = "20270105041400"
 
 
 def check_nothing_is_stranded(snapshot: Snapshot, version: str, *, has_entry_command: bool) -> None:
@@ -53,6 +54,13 @@ def _list_settings(
                 path = mount.server_directory.key
                 name = f"the server's directory {path} of {key.project}"
                 yield _SERVER_DIRECTORIES, name, f"`dray up --place {path}=copy`"
+        for route in record.spec.dray.ingress:
+            if route.is_closed:
+                remedy = f"deploy {key.project} without {route.url}, or without its restriction"
+                yield _CLOSED_ROUTES, f"the closed route {route.url}", remedy
+    if snapshot.web and snapshot.web.host and snapshot.web.allow:
+        remedy = f"`dray web enable {snapshot.web.host} --allow any`"
+        yield _CLOSED_ROUTES, "the dashboard's address list", remedy
     entry = snapshot.entry or EntrySettings()
     if entry.floating_addresses:
         yield _ENTRY_NODES, "floating addresses", "`dray ingress address rm ADDRESS`"

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from dray.compose.checks.closed_routes import find_allow_problem
 from dray.compose.checks.exposure import route_problem
 from dray.errors import AlreadyExists, FailedPrecondition, InvalidRequest, NotFound
 from dray.model import IngressRoute, StoreRevision
@@ -40,6 +41,7 @@ class WebChange:
     provider: WebProvider | None = None
     client_secret: str = field(default="", repr=False)
     mappings: Sequence[WebMapping] = ()
+    allow: tuple[str, ...] | None = None
 
 
 def update_settings(
@@ -68,6 +70,10 @@ def update_settings(
         if not _SESSION_TTL_MIN_S <= ttl_s <= _SESSION_TTL_MAX_S:
             raise InvalidRequest("a session's TTL must be between 1 minute and 30 days")
         record = replace(record, session_ttl_s=ttl_s)
+    if change.allow is not None:
+        if problem := find_allow_problem(change.allow):
+            raise InvalidRequest(problem[0], hint=problem[1])
+        record = replace(record, allow=change.allow)
     if change.provider is not None:
         provider, secret = WebProvider(), b""
         if change.provider.issuer:
@@ -80,7 +86,7 @@ def update_settings(
         require_unchanged(snapshot, *(put.key for put in puts)),
         puts,
         replace(snapshot, web=record),
-        UpdateWebResponse(host=record.host),
+        UpdateWebResponse(host=record.host, allow=record.allow),
     )
 
 

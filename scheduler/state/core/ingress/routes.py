@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 
 from dray.cluster.ingress import PROXY, Acme, acme_of, is_public
 from dray.cluster.node_messages import IngressCertificate, IngressTarget
+from dray.cluster.route_locks import is_restricted, lock_route
 from dray.cluster.web import WEB_SERVICE
 from dray.model import (
     ContentKind,
@@ -44,6 +45,7 @@ CERTIFICATES_BYTES_MAX: Final = 2_700_000  # of one message, whose limit is 4 Mi
 ROUTES_BYTES_MAX: Final = 1_400_000  # of the same message: 10,000 usual routes
 ROUTES_PER_MESSAGE_MAX: Final = 10_000  # items of one list on the wire
 _DIGEST_PREFIX_CHARS: Final = 12
+_LONGEST_VIP: Final = "255.255.255.255"
 
 START_MIN_S: Final = 30.0  # allowed for any container to be created and to listen
 STOPPED_WAIT_S: Final = 10  # for older nodes, which ignore `IngressTarget.is_stopped`
@@ -96,7 +98,10 @@ def _iter_service_routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, Ingre
     """Yield all routes. An older scheduler may have stored another on the dashboard's name."""
     web = find_enabled_web(snapshot)
     if web is not None:
-        yield WEB_SERVICE, IngressRoute(web.host, 0, body_bytes_max=_WEB_BODY_BYTES_MAX)
+        yield (
+            WEB_SERVICE,
+            IngressRoute(web.host, 0, body_bytes_max=_WEB_BODY_BYTES_MAX, allow=web.allow),
+        )
     for key in sorted(key for key, record in snapshot.services.items() if record.spec.dray.ingress):
         for route in list_routes(snapshot, key):
             if web is None or web.host not in route.hosts:
@@ -116,12 +121,19 @@ def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
         wait_s = DEAD_WAIT_S if is_dead else request_wait_s(record.spec)
         if route.shared_with:  # proxies do not need it, and it counts toward no limit
             route = replace(route, shared_with=())
-        return IngressTarget(key, record.vip, route, wait_s, digest(key), record.spec.is_stopped)
+        auth = route.forward_auth
+        auth_record = snapshot.services.get(auth.resolve_service(key.project)) if auth else None
+        auth_vip = auth_record.vip if auth_record else ""
+        is_stopped = record.spec.is_stopped
+        return IngressTarget(key, record.vip, route, wait_s, digest(key), is_stopped, auth_vip)
 
     all_targets = [build_target(key, route) for key, route in _iter_service_routes(snapshot)]
-    return _take_smallest_within_bytes(all_targets, target_size_bytes, ROUTES_BYTES_MAX)[
-        :ROUTES_PER_MESSAGE_MAX
-    ]
+    fitting = _take_smallest_within_bytes(all_targets, target_size_bytes, ROUTES_BYTES_MAX)
+    targets = fitting[:ROUTES_PER_MESSAGE_MAX]
+    # Without its closed `/admin`, a service's `/` would serve that path.
+    omitted = set(all_targets) - set(targets) if len(targets) < len(all_targets) else ()
+    exposed = {target.service for target in omitted if is_restricted(target.route)}
+    return tuple(target for target in targets if target.service not in exposed)
 
 
 def build_dead_port_key(service: ServiceKey, port: int) -> ProblemKey:
@@ -152,7 +164,8 @@ def digest_web_route(snapshot: Snapshot) -> bytes:
     if web is None:
         return b""
     key = snapshot.ingress_keys.get(web.host, IngressKey(web.host))
-    return hashlib.sha256(repr((web.key_id, web.provider, key.public)).encode()).digest()[:8]
+    text = repr((web.key_id, web.provider, web.allow, key.public))
+    return hashlib.sha256(text.encode()).digest()[:8]
 
 
 @functools.lru_cache(ROUTES_PER_MESSAGE_MAX)
@@ -176,9 +189,12 @@ def list_own_certificates(snapshot: Snapshot, service: ServiceKey) -> list[Requi
 
 def target_size_bytes(target: IngressTarget) -> int:
     """Return an upper bound on a route's encoded size; only its page may not be ASCII."""
-    service, route = target.service, target.route
+    service, route = target.service, lock_route(target.route)
     pairs = chain.from_iterable((*route.users, *route.headers))
-    texts = (service.project, service.service, target.vip, route.path, route.certificate)
+    texts = [service.project, service.service, target.vip, route.path, route.certificate]
+    texts += route.allow
+    if auth := route.forward_auth:
+        texts += (auth.service, str(auth.port), auth.path, *auth.headers, _LONGEST_VIP)
     page_bytes = 5 + len(route.unavailable_page.encode()) if route.unavailable_page else 0
     return 50 + page_bytes + sum(5 + len(text) for text in (*texts, *route.hosts, *pairs))
 

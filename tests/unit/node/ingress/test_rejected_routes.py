@@ -9,6 +9,7 @@ from dray.model import IngressRoute, ServiceKey
 from dray.node.features.ingress.core.isolation import (
     find_rejected_parts,
     list_loaded_routes,
+    omit_newly_closed,
     omit_rejected,
 )
 
@@ -85,3 +86,11 @@ def test_isolating_500_bad_routes_takes_under_40_dry_runs():
     config, _, runs = isolate(IngressConfig((route("bank"), *bad, route("shop"))))
     assert config.targets == (route("bank"), route("shop"))
     assert runs < 40
+
+
+def test_an_open_route_never_stands_in_for_a_closed_one():
+    """Neither for one that is rejected, nor in the start-up file of a proxy that stays away."""
+    loaded = IngressConfig((route("bank"), route("shop")))
+    wanted = IngressConfig((route("bank"), route("shop", BAD_PORT, allow=("192.0.2.7",))))
+    assert isolate(wanted, loaded)[0].targets == (route("bank"),)
+    assert omit_newly_closed(loaded, wanted).targets == (route("bank"),)

@@ -63,6 +63,9 @@ def _rule(word: str, **more: object) -> dict[str, Any]:
     return x(word, [{"service": "db", **more}])
 
 
+_AUTH = {"service": "sso/a", "port": 80}
+
+
 def _route(**more: object) -> dict[str, Any]:
     return x("ingress", [{"host": "a.test", "port": 80, **more}])
 
@@ -293,7 +296,16 @@ SERVICE: Final[dict[str, _Case]] = {
             "compress": True,
             "grpc": True,
             "shared_with": ["blog"],
+            "allow": ["192.0.2.0/24"],
+            "forward_auth": _AUTH,
         }.items()
+    },
+    **{
+        f"x-dray.ingress[].forward_auth.{key}": (
+            _route(forward_auth=_AUTH),
+            _route(forward_auth=_AUTH | {key: value}),
+        )
+        for key, value in {"service": "sso/b", "port": 81, "path": "/b", "headers": ["B"]}.items()
     },
     "x-ports": ({}, {"x-ports": ["a.test:80/https"]}),
     "x-dray.schedule": ({}, x("schedule", "@daily")),

@@ -1,0 +1,131 @@
+"""A closed route names a usable service, stays closed, and its bypasses are reported."""
+
+from dataclasses import replace
+
+import pytest
+
+from dray.api.v1 import spec_pb2
+from dray.cluster.revisions import build_rollback_spec
+from dray.compose.checks.exposure import route_problem
+from dray.convert import from_proto, to_proto
+from dray.errors import FailedPrecondition, InvalidRequest, NotFound
+from dray.model import ForwardAuth, IngressRoute, IngressScheme, NetworkSpec, PublishedPort
+from dray.scheduler.features.upgrades.core.stranded import check_nothing_is_stranded
+from dray.scheduler.state.core.ingress import routes as routes_module
+from dray.scheduler.state.core.ingress.closed_routes import list_route_warnings
+from dray.scheduler.store.core.codec import decode_as, encode
+from dray.scheduler.store.core.web_records import WebRecord
+from dray.scheduler.store.interface import Item
+from dray.scheduler.store.v1 import records_pb2
+from tests.unit.scheduler.commands.cluster import HOST, Cluster, build_project, route
+
+OFFICE = ("192.0.2.0/24",)
+ADMIN = route("/admin", allow=OFFICE)
+BEHIND_BANK = route(forward_auth=ForwardAuth("bank/web", 80))
+
+
+def test_an_earlier_release_reads_a_closed_route_as_locked():
+    """It drops the new fields. What it writes back stays locked, and cannot be applied."""
+    closed = replace(ADMIN, users=(("ann", f"$2y$05${'a' * 53}"),))
+    message = to_proto(closed, spec_pb2.IngressRoute)
+    assert from_proto(message, IngressRoute) == closed
+    message.ClearField("allow")
+    dropped = from_proto(message, IngressRoute)
+    assert [name for name, _ in dropped.users] == [":", ":ann"]
+    assert to_proto(dropped, spec_pb2.IngressRoute) == message
+    assert "earlier release" in route_problem(dropped)[0]
+
+
+def test_an_earlier_release_reads_a_closed_dashboard_as_disabled():
+    """Its host name is stored in a field that such a release lacks."""
+    record = WebRecord(HOST, allow=OFFICE)
+    assert not records_pb2.WebRecord.FromString(encode(record)).host
+    assert decode_as(Item("web", encode(record), 1, 1), WebRecord) == record
+
+
+def test_a_rollback_of_dray_is_refused_while_something_is_closed():
+    """The refusal names the route and the dashboard."""
+    cluster = Cluster()
+    cluster.up("root", "shop", ADMIN)
+    snapshot = replace(cluster.snapshot, web=WebRecord("dray.test", allow=OFFICE))
+    with pytest.raises(FailedPrecondition, match=f"{ADMIN.url}.*dashboard"):
+        check_nothing_is_stranded(
+            snapshot, "0.1.0.dev0+20270104203454.gdf158fcf", has_entry_command=False
+        )
+
+
+@pytest.mark.parametrize(
+    ("older", "expected"),
+    [
+        ([route("/admin", compress=True)], [replace(ADMIN, compress=True)]),
+        ([route("/admin", allow=("0.0.0.0/0",))], [ADMIN]),
+        ([replace(route(), port=81)], [replace(route(), port=81), replace(ADMIN, port=81)]),
+        ([route(host="*.example.test")], [route(host="*.example.test"), ADMIN]),
+        ([route("/api")], [route("/api")]),
+    ],
+)
+def test_a_revert_keeps_a_route_closed(older, expected):
+    """Also if the older revision served its path through a broader route."""
+    (old,), (new,) = build_project("shop", *older).services, build_project("shop", ADMIN).services
+    assert list(build_rollback_spec(old, new).dray.ingress) == expected
+
+
+def test_a_closed_route_that_does_not_fit_takes_its_services_other_routes_along(monkeypatch):
+    """The open route would serve its path."""
+    cluster = Cluster()
+    cluster.up("root", "shop", route(), ADMIN)
+    cluster.up("root", "bank", route(host="b.test"))
+    monkeypatch.setattr(routes_module, "ROUTES_PER_MESSAGE_MAX", 2)
+    assert [item.service.project for item in routes_module.ingress_targets(cluster.snapshot)] == [
+        "bank"
+    ]
+
+
+def test_another_teams_authentication_service_must_be_on_a_shared_network():
+    """A refusal does not tell whether the service exists."""
+    cluster, network = Cluster(), NetworkSpec("login", "bank_login")
+    missing = cluster.refuse("tenant", "shop", BEHIND_BANK)
+    assert "not deployed" in cluster.refuse("root", "shop", BEHIND_BANK, error=NotFound)
+    cluster.up("banker", "bank", network)
+    assert cluster.refuse("tenant", "shop", BEHIND_BANK) == missing
+    cluster.draft("both", build_project("shop", BEHIND_BANK))
+    cluster.up("banker", "bank", replace(network, shared_with=("shop",)))
+    cluster.up("tenant", "shop", BEHIND_BANK)
+    cluster.up("banker", "bank", network)
+    assert cluster.refuse("tenant", "shop", BEHIND_BANK) == missing
+    mistyped = route(forward_auth=ForwardAuth("auht", 80))
+    with pytest.raises(InvalidRequest, match="auht"):
+        cluster.up("root", "shop", mistyped)
+
+
+@pytest.mark.parametrize(
+    ("part", "is_bypass"),
+    [
+        (route(), False),
+        (route("/admin/public"), False),
+        (route("/api", host="b.test"), False),
+        (route(host="b.test", allow=OFFICE), False),
+        (PublishedPort(80, 8080, host_ip="127.0.0.1"), False),
+        (PublishedPort(80, 8080), True),
+        (route(host="b.test"), True),
+        (route(host="b.test", allow=("192.0.0.0/8", "::/0")), True),
+        (route(scheme=IngressScheme.HTTP), True),
+        (route("/api", strip_path=True), True),
+    ],
+)
+def test_a_way_around_a_closed_route_is_reported(part, is_bypass):
+    """At each deployment."""
+    cluster = Cluster()
+    cluster.up("root", "shop", ADMIN, part)
+    warnings = list(list_route_warnings(cluster.snapshot, cluster.snapshot, "shop"))
+    assert [ADMIN.url in text for text in warnings] == [True] * is_bypass
+
+
+def test_opening_a_route_and_publishing_another_port_are_reported_once():
+    """Both are usually intended."""
+    cluster = Cluster()
+    for parts in ([ADMIN, PublishedPort(22, 2222)], [route("/admin")]):
+        for count in (1, 0):
+            before = cluster.snapshot
+            cluster.up("root", "shop", *parts)
+            assert len(list(list_route_warnings(before, cluster.snapshot, "shop"))) == count
