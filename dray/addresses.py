@@ -119,7 +119,7 @@ def parse_host_ports(text: str, default_port: int | None = None) -> tuple[HostPo
     """Return the addresses of a list: "a:1,b:2".
 
     Raises:
-        InvalidRequest: It is empty, longer than `ADDRESSES_MAX`, names one twice, or holds
+        InvalidRequest: The list is empty, longer than `ADDRESSES_MAX`, names one twice, or holds
             something else.
     """
     return _require_unique(
@@ -150,7 +150,7 @@ def parse_service_urls(text: str) -> tuple[ServiceUrl, ...]:
     """Return the URLs of a list, all with TLS or all without.
 
     Raises:
-        InvalidRequest: As `parse_host_ports`, and when the list mixes both kinds.
+        InvalidRequest: The list is invalid as in `parse_host_ports`, or mixes both kinds.
     """
     urls = _require_unique(
         text, tuple(parse_service_url(part) for part in _split_address_list(text))

@@ -144,10 +144,10 @@ class Hello:
         assignment_mod_revision: Store revision of the assignment that it holds. None: it holds
             none.
         assignment_epoch: Epoch of the assignment that it holds. None: it holds none.
-        last_leader: What its probes find of the host of the leader that it last knew, read before
-            it learnt of this one. None: it knew none.
+        last_leader: What the node's probes find of the host of the leader that it last knew, read
+            before it learnt of this one. None: it knew none.
         last_leader_epoch: Epoch of that leader.
-        is_new: It starts for the first time and asks to be registered; else an id that is not
+        is_new: The node starts for the first time and asks to be registered; else an id that is not
             registered is refused.
         assignment_digest: SHA-256 of the assignment that it holds, with its revisions and projects.
             Empty: it holds none, or does not know `AssignmentUnchanged`.
@@ -171,7 +171,7 @@ class PullProgress:
     """Progress of an image pull, in bytes; a total of 0 is unknown.
 
     Attributes:
-        reference: Its reference.
+        reference: The image's reference.
         done_bytes: Bytes fetched.
         total_bytes: Bytes in all; 0: not known yet.
     """
@@ -190,7 +190,7 @@ class AttemptReports:
     Attributes:
         is_complete: The list is complete; else it holds what changed since the last report of this
             stream.
-        attempts: At most one for each task: its newest attempt.
+        attempts: The newest attempt of each task, at most one for each.
         forgotten_tasks: Ids of tasks that the node has forgotten: their end was reported, their
             container is removed, no assignment lists them.
         pulls: All images being fetched for tasks in PULLING; an image that is not listed is not
@@ -211,7 +211,7 @@ class MissingCapabilities:
     """Replaces `NodeInfo.missing_capabilities`.
 
     Attributes:
-        names: All of them; empty: none.
+        names: All capabilities that the node lacks; empty: none.
     """
 
     names: tuple[str, ...] = ()
@@ -242,7 +242,7 @@ class DamagedObject:
 
     Attributes:
         kind: "container", "volume", "image", "network" or "file".
-        name: Its name on the node.
+        name: The object's name on the node.
         cause: What fails, on one line.
         project: The project of a task's container; empty: it is none.
         service: The service of a task's container; empty: it is none.
@@ -280,10 +280,11 @@ class FaultReport:
     """All faults of the node, sent when one appears, changes or goes.
 
     Attributes:
-        faults: All of them; empty: none.
-        damaged_objects: At most 100; they are no faults of the node as a whole. Since wire minor
+        faults: All faults of the node; empty: none.
+        damaged_objects: The damaged objects, at most 100; they are no faults of the node as a
+            whole. Since wire minor 20.
+        conflicts: The containers that are in the way of a service, at most 100. Since wire minor
             20.
-        conflicts: At most 100. Since wire minor 20.
     """
 
     faults: tuple[Fault, ...] = ()
@@ -300,7 +301,7 @@ class EvidenceReport:
     Attributes:
         is_complete: The list is complete; else the findings about members that are not listed
             stand.
-        evidence: At most one for each target. `reporter` is the node itself.
+        evidence: The findings, at most one for each target. `reporter` is the node itself.
     """
 
     is_complete: bool
@@ -326,7 +327,7 @@ class Goodbye:
     leader to end the stream, 2 s for a restart of the daemon or the host.
 
     Attributes:
-        kind: How.
+        kind: How the node leaves.
         drain_timeout_s: With SHUTDOWN: how long it will wait for its tasks to move, seconds; the
             leader ends the stream when they have.
     """
@@ -341,10 +342,11 @@ class AssignmentResult:
 
     Attributes:
         epoch: Epoch of the assignment.
-        mod_revision: Its store revision.
-        is_accepted: It was persisted and is being carried out. False: it was refused, and the
-            former one stands.
-        reason: Why it was refused, one sentence: a lower epoch, a revision's spec is missing …
+        mod_revision: The assignment's store revision.
+        is_accepted: The assignment was persisted and is being carried out. False: it was refused,
+            and the former one stands.
+        reason: Why the assignment was refused, one sentence: a lower epoch, a revision's spec is
+            missing …
     """
 
     epoch: Epoch
@@ -360,7 +362,7 @@ class OrphanReport:
     They have this cluster's labels, appear for example after a restore from a backup, and are kept.
 
     Attributes:
-        orphans: All of them, at most 508; empty: none.
+        orphans: All orphans of the node, at most 508; empty: none.
     """
 
     orphans: tuple[Orphan, ...] = ()
@@ -377,21 +379,21 @@ class NodeVolume:
         project: Name of the project.
         key: Key under the project's `volumes:`, or SERVICE.SLOT.TASK@PATH of an anonymous volume.
         name: Name of the Docker volume.
-        driver: Its driver.
-        created_unix_s: When it was made, by Docker's record.
-        used_unix_s: Of an anonymous volume: when a container with it last started or exited; 0:
+        driver: The volume's driver.
+        created_unix_s: When the volume was made, by Docker's record.
+        used_unix_s: For an anonymous volume: when a container with it last started or exited; 0:
             none has.
-        is_dispensable: Of an anonymous volume: it has no written files, or its slot now runs
+        is_dispensable: For an anonymous volume: it has no written files, or its slot now runs
             without it. False: it may have data.
-        has_database: It has the files of a database, and is not dispensable. Older nodes check only
-            anonymous volumes.
-        is_unreadable: Its files are in a storage pool that is missing, cannot be mounted, or lacks
-            them.
+        has_database: The volume has the files of a database, and is not dispensable. Older nodes
+            check only anonymous volumes.
+        is_unreadable: The volume's files are in a storage pool that is missing, cannot be mounted,
+            or lacks them.
         is_adopted: The project did not create its data, so a removal of the project never deletes
             it.
-        is_releasable: Of an adopted volume: a removal takes the project's labels from it; it is
+        is_releasable: For an adopted volume: a removal takes the project's labels from it; it is
             then not reported.
-        is_unused: Of an anonymous volume: its slot now runs on this node without it.
+        is_unused: For an anonymous volume: its slot now runs on this node without it.
     """
 
     project: str
@@ -434,9 +436,9 @@ class GrantClaim:
     """A lease claim for a singleton task that runs or is about to start.
 
     Attributes:
-        task_id: Its task.
-        slot: Its slot.
-        is_held: It has a grant that has not run out.
+        task_id: The id of the task that claims the lease.
+        slot: The task's slot.
+        is_held: The task has a grant that has not run out.
     """
 
     task_id: TaskId
@@ -470,7 +472,7 @@ class RequestReport:
     Complete on a new stream, then only changes, at most every 2 s.
 
     Attributes:
-        routes: At most 10,000.
+        routes: The counters by route and task, at most 10,000.
     """
 
     routes: tuple[RouteRequests, ...] = ()
@@ -484,11 +486,11 @@ class EncryptionReport:
 
     Attributes:
         step: The step.
-        setup_problem: Why it could not be applied; empty: it was.
+        setup_problem: Why the step could not be applied; empty: it was.
         test_problem: Why the next key does not reach all peers; empty: it does, or is not being
             tested.
         keys: The node's public keys, at most 2.
-        paths: Its paths. None: it has no mesh address.
+        paths: How the node reaches the other nodes. None: it has no mesh address.
     """
 
     step: int = 0
@@ -506,8 +508,8 @@ class KeptVolumeReport:
     whole, on each new stream and when it changes. Of each only `project`, `key` and `name` are set.
 
     Attributes:
-        kept: Those that the node protects from `docker volume prune`.
-        released: Those that it has released.
+        kept: The volumes that the node protects from `docker volume prune`.
+        released: The volumes that the node has released.
     """
 
     kept: tuple[NodeVolume, ...] = ()
@@ -537,7 +539,8 @@ class IngressReport:
 
     Attributes:
         services: One for each service with routes.
-        error: Why it rejects a newer one, at most 400 characters. Empty: it rejects none.
+        error: Why the proxy rejects a newer configuration, at most 400 characters. Empty: it
+            rejects none.
     """
 
     services: tuple[LoadedRoutes, ...] = ()
@@ -549,8 +552,8 @@ class LayerDatabase:
     """A database in a container's writable layer, outside every mount.
 
     Attributes:
-        path: Its file or directory in the container, cut to 256 printable characters.
-        engine: Whose files they are, such as "SQLite".
+        path: The database's file or directory in the container, cut to 256 printable characters.
+        engine: The database engine that the files belong to, such as "SQLite".
         is_file: The path is a file.
     """
 
@@ -565,11 +568,11 @@ class TaskLayer:
 
     Attributes:
         task_id: The task.
-        databases: Its databases, at most 5.
+        databases: The databases in the layer, at most 5.
         problem: Why the layer could not be read; empty: it was.
         changed_files: The response to `list_files_of`. None: that was not set, or the node is of an
             older release.
-        created_unix_s: When its container was created; 0: not known.
+        created_unix_s: When the task's container was created; 0: not known.
     """
 
     task_id: TaskId
@@ -621,7 +624,7 @@ class NodeConfig:
     Always sent complete; it replaces the previous one, and is persisted with mode 0600.
 
     Attributes:
-        record: Its registry entry: name, subnet, labels, availability.
+        record: The node's registry entry: name, subnet, labels, availability.
         keyring: All keys of gossip; the primary one seals. At most 8.
         gossip_seeds: Addresses of members to join gossip by, at most 16; empty: it is the first
             one.
@@ -686,17 +689,17 @@ class RefusedReason(enum.Enum):
     """Why a node may not connect."""
 
     WRONG_CLUSTER = 1
-    """It belongs to another cluster. Never tried again with this scheduler."""
+    """The node belongs to another cluster. Never tried again with this scheduler."""
     CLONE = 2
     """A stream with the same node id and a higher life is up."""
     TOO_OLD = 3
-    """Its version is below the cluster's `min_version`."""
+    """The node's version is below the cluster's `min_version`."""
     LEADER_TOO_OLD = 4
     """The leader's version is below the node's `min_version`."""
     NAME_TAKEN = 5
-    """Its name belongs to another node."""
+    """The node's name belongs to another node."""
     NOT_REGISTERED = 6
-    """Its id is not registered, and it does not ask to be."""
+    """The node's id is not registered, and it does not ask to be."""
     REMOVED = 7
     """An operator removed it for good."""
     CLUSTER_FULL = 8
@@ -704,7 +707,7 @@ class RefusedReason(enum.Enum):
     OLD_EPOCH = 9
     """The node has seen a higher epoch or generation than this scheduler's."""
     PROTOCOL = 10
-    """It sent something that the protocol does not allow."""
+    """The node sent something that the protocol does not allow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -712,7 +715,7 @@ class Refused:
     """The node may not connect; the stream ends.
 
     Attributes:
-        reason: Why.
+        reason: Why the node may not connect.
         message: One sentence for people, with the next step.
         retry_after_s: How long to wait before the next try, seconds; 0: the node's own back-off.
     """
@@ -766,7 +769,7 @@ class Resync:
     """Asks for complete reports again.
 
     Attributes:
-        reason: Why, for the log.
+        reason: The reason, for the log.
     """
 
     reason: str
@@ -777,7 +780,7 @@ class RemoveOrphans:
     """Tells the node to remove these orphaned containers.
 
     Attributes:
-        task_ids: Their tasks, at most 508. Others are kept.
+        task_ids: The task ids of the orphans, at most 508. Others are kept.
     """
 
     task_ids: tuple[TaskId, ...] = ()
@@ -822,8 +825,9 @@ class Grant:
     """The response to a lease claim: granted (0), or held by another task for at most `wait_s`.
 
     Attributes:
-        task_id: Its task.
-        wait_s: 0: it may run. Else another task of its slot may run for so long, at most, seconds.
+        task_id: The id of the task that claims the lease.
+        wait_s: How many seconds at most another task of the slot may still run; 0: the claiming
+            task may run.
     """
 
     task_id: TaskId
@@ -853,7 +857,7 @@ class IngressTarget:
 
     Attributes:
         service: The service.
-        vip: Its virtual IP; empty: it has none.
+        vip: The service's virtual IP; empty: it has none.
         route: The route.
         wait_s: How long a request waits for a container that accepts a connection, seconds, at most
             300. 0: 10.
@@ -880,7 +884,7 @@ class IngressCertificate:
 
     Attributes:
         chain: Itself and those between it and its authority, PEM.
-        private_key: Its key, PEM.
+        private_key: The certificate's key, PEM.
         host: The only host name to serve it for, whatever other names it has. Empty from older
             leaders.
     """
@@ -895,7 +899,7 @@ class WebServerConfig:
     """What a node needs to serve the shared dashboard.
 
     Attributes:
-        host: Its host name.
+        host: The dashboard's host name.
         key: The token with which its server connects to schedulers. It only allows attempts to log
             in.
         has_provider: Users can log in at an OpenID provider.
@@ -915,11 +919,11 @@ class IngressConfig:
     Attributes:
         targets: The routes of all services, at most 10,000.
         certificates: For the routes' host names.
-        thumbprint: Of the cluster's account at the certificate authority: with it a proxy answers
-            every challenge of HTTP-01. Empty: there is no account.
+        thumbprint: The key thumbprint of the cluster's account at the certificate authority: with
+            it a proxy answers every challenge of HTTP-01. Empty: there is no account.
         is_served: The node runs a proxy. Otherwise nothing else is said, and it forgets what it
             had.
-        has_access_log: It logs each request.
+        has_access_log: The proxy logs each request.
         trusted_proxies: Networks (CIDR) whose X-Forwarded-For and X-Forwarded-Proto are believed,
             at most 256.
         proxy_protocol_from: Networks (CIDR) whose PROXY protocol headers are believed, at most 256.

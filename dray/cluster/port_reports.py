@@ -18,8 +18,8 @@ class PortRefusal:
     """A port that a node cannot publish, such as "8080/tcp" or "[::1]:53/udp", and why.
 
     Attributes:
-        port: Such as "8080/tcp" or "[::1]:53/udp".
-        reason: Why.
+        port: The port, such as "8080/tcp" or "[::1]:53/udp".
+        reason: Why the node cannot publish the port.
     """
 
     port: str = ""
@@ -32,8 +32,8 @@ class ServicePorts:
 
     Attributes:
         service: The service.
-        digest: Identifies its ports in ingress mode, including the refused ones.
-        refusals: Those that are not published.
+        digest: A digest of the service's ports in ingress mode, including the refused ones.
+        refusals: The ports that are not published.
     """
 
     service: ServiceKey

@@ -75,9 +75,9 @@ class ProjectImageRequest:
 
     Attributes:
         project: The project.
-        load: As `OpenRelay.load_image`.
-        fetch: As `OpenRelay.fetch_image`.
-        query: As `OpenRelay.inspect_images`.
+        load: An image to load, as in `OpenRelay.load_image`.
+        fetch: An image to pull, as in `OpenRelay.fetch_image`.
+        query: The images to look up, as in `OpenRelay.inspect_images`.
     """
 
     project: str
@@ -102,8 +102,8 @@ class BundleArchive:
     """The archive of a bundle.
 
     Attributes:
-        sha256: In lower-case hexadecimal.
-        size_bytes: At most 1 GiB.
+        sha256: The archive's SHA-256, in lower-case hexadecimal.
+        size_bytes: The archive's size, at most 1 GiB.
     """
 
     sha256: str = ""

@@ -31,8 +31,9 @@ class UpgradeOrder:
         upgrade_id: Id of the upgrade.
         step: The step.
         version: The release.
-        sha256: Of its bundle for this node; empty: the release must be installed.
-        size_bytes: Of that bundle.
+        sha256: The SHA-256 of the release's bundle for this node; empty: the release must be
+            installed.
+        size_bytes: The size of the release's bundle for this node.
         kept_version: A release that must not be pruned.
         timeout_s: How long a restarted node daemon may take to become ready, seconds.
         etcd_version: With `UpgradeStep.ETCD`: the version, "3.6.4".
@@ -56,9 +57,9 @@ class UpgradeReport:
 
     Attributes:
         release: The bundle that the host starts its daemons from; empty: none.
-        order: None: it has had none.
+        order: The node's last order. None: it has had none.
         is_running: The step is in progress.
-        problem: Why it has failed; empty: it has not.
+        problem: Why the step has failed; empty: it has not.
         log_tail: The last log lines of what has failed.
         has_restarted: The node daemon has restarted since the step ended, but the host has not.
     """

@@ -104,7 +104,7 @@ class IngressRoute:
 
     @property
     def is_closed(self) -> bool:
-        """Whether it has an address list or forward authentication."""
+        """Whether the route has an address list or forward authentication."""
         return bool(self.allow or self.forward_auth)
 
     @property
@@ -128,9 +128,10 @@ class RequestCounts:
     """Requests that have ended, by outcome.
 
     Attributes:
-        requests: All of them.
-        errors: Those that failed: a status of 5xx, a gRPC fault of the server, or no response.
-        client_errors: Those that neither failed nor succeeded, such as with a status of 4xx.
+        requests: The number of all requests.
+        errors: The requests that failed: a status of 5xx, a gRPC fault of the server, or no
+            response.
+        client_errors: The requests that neither failed nor succeeded, such as with a status of 4xx.
     """
 
     requests: int = 0
@@ -162,7 +163,8 @@ class RouteRequests:
         url: The route: "https://shop.example.com/api".
         task_id: The last upstream task tried; None: none, or one that is gone.
         requests: Requests that have ended.
-        errors: Those with a status of 5xx; 502 to 504 are the proxy's own when no task answers.
+        errors: The requests with a status of 5xx; 502 to 504 are the proxy's own when no task
+            answers.
         durations: Latency histogram, one count per bucket of `DURATIONS_S`.
         silent_errors: Requests that failed without a status of 5xx: the client gave up before the
             response began, or the gRPC status names a fault of the server.

@@ -51,9 +51,9 @@ class Orphan:
     """A container that belongs to no assignment: its task, slot and newest attempt.
 
     Attributes:
-        task_id: Its task.
-        slot: Its slot.
-        attempt: Its attempt.
+        task_id: The container's task.
+        slot: The container's slot.
+        attempt: The container's newest attempt.
     """
 
     task_id: TaskId
@@ -66,19 +66,20 @@ class GossipMember:
     """One member of gossip as one node sees it; `Member` in the contract.
 
     Attributes:
-        node_id: Its id.
-        name: Its name; empty: not known.
-        address: Where it is.
+        node_id: The member's id.
+        name: The member's name; empty: not known.
+        address: The member's address.
         life: The boot number of its daemon.
-        incarnation: Its incarnation.
-        state: Its membership state.
+        incarnation: The member's incarnation.
+        state: The member's membership state.
         seen: What the node's own probes found last; None: it has not probed it yet.
         last_contact_s: Age of the last direct contact; None: none since the daemon started.
-        heard: Its state as reported by others; None: no report.
+        heard: The member's state as reported by others; None: no report.
         heard_from: The reporter; None: the member itself.
         rtt_s: Median round-trip time of the last probes, seconds. None: none answered.
-        flaps: How often it was declared dead and came back since this node's daemon started.
-        since_s: How long its state has been the same, seconds.
+        flaps: How often the member was declared dead and came back since this node's daemon
+            started.
+        since_s: How long the member's state has been the same, seconds.
     """
 
     node_id: NodeId
@@ -101,7 +102,7 @@ class MembersAnswer:
     """A node's gossip member list, at most 1,000 members per message.
 
     Attributes:
-        members: At most 1,000 a message; several messages for more.
+        members: The members, at most 1,000 a message; several messages for more.
     """
 
     members: tuple[GossipMember, ...] = ()

@@ -46,11 +46,12 @@ class StoredImage:
 
     Attributes:
         image_id: The engine's id of it, "sha256:…".
-        tags: Its tags: "nginx:1.29". Empty: a dangling image.
-        digests: Its names with the digests that registries know it by: "nginx@sha256:…".
-        size_bytes: Its size, with layers that other images have as well.
-        shared_bytes: Size of those layers; None: not asked for, or not known.
-        created_unix_s: When it was built.
+        tags: The image's tags: "nginx:1.29". Empty: a dangling image.
+        digests: The image's names with the digests that registries know it by: "nginx@sha256:…".
+        size_bytes: The image's size, with layers that other images have as well.
+        shared_bytes: Size of the layers that other images have as well; None: not asked for, or not
+            known.
+        created_unix_s: When the image was built.
         containers: Containers that use it, running or not.
     """
 
@@ -68,11 +69,11 @@ class StoredVolume:
     """A volume of a node's engine.
 
     Attributes:
-        name: Docker's name of it.
-        driver: Its driver.
+        name: Docker's name of the volume.
+        driver: The volume's driver.
         project: Name of the project that it belongs to; empty: dray has not made it.
-        key: Its key under `volumes:` in the project's file.
-        created_unix_s: When it was created; 0: not known.
+        key: The volume's key under `volumes:` in the project's file.
+        created_unix_s: When the volume was created; 0: not known.
         size_bytes: Size of its files; None: not asked for, or not known.
         users: Containers that mount it, running or not: "shop/web.1", or their names; at most 10.
         generation: Generation of this copy, from 1; the scheduler fills it in. 0: not known.
@@ -82,11 +83,11 @@ class StoredVolume:
             "shop/nightly (job)", "shop/db (stopped)". At most 10; the scheduler fills it in.
         operation: What is being done with it: "move: copying"; empty: nothing. The scheduler fills
             it in.
-        is_unreadable: Its files are missing from the node's storage pool; the scheduler fills it
-            in.
-        stopped_users: Those of `users` that are no tasks, and do not run.
-        snapshot_bytes: What its snapshots hold on this node, and no volume uses; None: it is not
-            replicated, or this is not asked for or not known.
+        is_unreadable: The volume's files are missing from the node's storage pool; the scheduler
+            fills it in.
+        stopped_users: The containers among `users` that are not tasks, and do not run.
+        snapshot_bytes: What the volume's snapshots hold on this node, and no volume uses; None: it
+            is not replicated, or this is not asked for or not known.
         has_kept_container: The container of a stopped service has it, which is not among `users`.
     """
 
@@ -134,8 +135,8 @@ class StorageRemoval:
             At most 10,000.
         volumes: Volumes with their data, by Docker's names; at most 10,000.
         build_cache: Also remove the build cache.
-        build_cache_unused_s: Of the build cache, only what no build has used for so many seconds;
-            0: all of it, which an older node always removes.
+        build_cache_unused_s: Remove only the build cache that no build has used for this many
+            seconds; 0: all of it, which an older node always removes.
         removes_kept_containers: The containers of stopped services go with their anonymous volumes,
             as they always do with named ones. Otherwise, and on an older node, such a volume stays.
     """
@@ -152,8 +153,8 @@ class StorageRemoved:
     """The outcome of removing one image or volume, or the build cache.
 
     Attributes:
-        name: Its name, as it was given; empty: the build cache.
-        problem: Why it stays; empty: it is gone.
+        name: The name of the image or volume, as it was given; empty: the build cache.
+        problem: Why the object stays; empty: it is gone.
         freed_bytes: What became free; 0: not known.
     """
 
@@ -184,14 +185,15 @@ class DataWriter:
     """A container that has a volume or a path mounted writable.
 
     Attributes:
-        container: Its name.
-        project: Its Compose project or Swarm stack; empty: none.
-        service: Its service there.
+        container: The container's name.
+        project: The container's Compose project or Swarm stack; empty: none.
+        service: The container's service in that project or stack.
         target: The path of the mount in the container.
-        is_running: It runs, is paused, or is being restarted.
+        is_running: The container runs, is paused, or is being restarted.
         server_directory: The directory in the mount on which it runs a known database server;
             empty: it runs none.
-        is_task: It is a task's container; only those that run a database server are listed.
+        is_task: The container belongs to a task; such containers are listed only if they run a
+            database server are listed.
     """
 
     container: str
@@ -209,12 +211,12 @@ class DataEntry:
 
     Attributes:
         name: Docker's name of the volume, or the path.
-        has_content: It has files, or they could not be listed.
+        has_content: The volume or path has files, or they could not be listed.
         database: The database whose files it has, such as "PostgreSQL"; empty: none was recognized.
         size_bytes: Size of the files that were seen.
-        is_partial: It may have more files than were seen.
+        is_partial: The volume or path may have more files than were seen.
         modified_unix_s: When the newest of those files was modified; 0: unknown.
-        is_remote: It is not on the node's own disks, and was not read.
+        is_remote: The volume or path is not on the node's own disks, and was not read.
         project: The project that owns the volume; empty: none.
         writers: The database servers and foreign containers that may write to it, at most 10.
         database_directory: The directory of `database`, relative to the volume or the path: "." or
@@ -256,7 +258,7 @@ class SecondServer:
 
     Attributes:
         project: The task's project.
-        service: Its service.
+        service: The task's service.
         message: Which container and which data, as far as the project's users may know.
     """
 

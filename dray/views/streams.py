@@ -351,7 +351,8 @@ class DnsQuery:
         name: The name, absolute or as a container of `project` would ask it.
         type: Type of record: "A", "AAAA", "SRV", "PTR"; empty: "A".
         project: Ask as a container of this project; empty: as the node itself.
-        service: … and of this service, whose networks decide what it may see; empty: all.
+        service: Ask as a container of this service of the project, whose networks decide what it
+            may see; empty: all.
     """
 
     name: str
@@ -366,11 +367,11 @@ class DnsEndpoint:
 
     Attributes:
         endpoint: The endpoint.
-        node_id: Its node.
+        node_id: The endpoint's node.
         node_name: Name of the node.
-        is_used: It is in the answer.
-        reason: Why it is, or is not: "healthy", "unhealthy", "node is dead", "another network",
-            "older task of the slot".
+        is_used: The endpoint is in the answer.
+        reason: Why the endpoint is or is not in the answer: "healthy", "unhealthy", "node is dead",
+            "another network", "older task of the slot".
     """
 
     endpoint: Endpoint
@@ -387,7 +388,7 @@ class DnsAnswer:
     Attributes:
         name: The name as it was understood, absolute.
         code: "NOERROR", "NXDOMAIN", "SERVFAIL" …
-        records: In presentation form.
+        records: The records, in presentation form.
         endpoints: Every endpoint that was considered.
         source: Where the response comes from: "endpoints", "node", "upstream 192.0.2.1", "cache".
         is_last_resort: Nothing usable was left: the last running endpoints are served.

@@ -19,7 +19,7 @@ class UsageQuery:
 
     Attributes:
         project: Also what the slots of this project used; empty: only the machine.
-        service: … and only of this service; empty: of all.
+        service: Only the slots of this service of the project; empty: of all services.
     """
 
     project: str = ""
@@ -53,7 +53,7 @@ class SlotUsage:
 
     Attributes:
         slot: The slot.
-        used: What it used.
+        used: The slot's resource usage.
     """
 
     slot: SlotKey

@@ -55,17 +55,17 @@ class _RefusedReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refused
     REFUSED_REASON_UNSPECIFIED: _RefusedReason.ValueType  # 0
     """Not known: a newer reason; the message says it."""
     REFUSED_REASON_WRONG_CLUSTER: _RefusedReason.ValueType  # 1
-    """It belongs to another cluster. Never tried again with this scheduler."""
+    """The node belongs to another cluster. Never tried again with this scheduler."""
     REFUSED_REASON_CLONE: _RefusedReason.ValueType  # 2
     """A stream with the same node id and a higher life is up."""
     REFUSED_REASON_TOO_OLD: _RefusedReason.ValueType  # 3
-    """Its version is below the cluster's `min_version`."""
+    """The node's version is below the cluster's `min_version`."""
     REFUSED_REASON_LEADER_TOO_OLD: _RefusedReason.ValueType  # 4
     """The leader's version is below the node's `min_version`."""
     REFUSED_REASON_NAME_TAKEN: _RefusedReason.ValueType  # 5
-    """Its name belongs to another node."""
+    """The node's name belongs to another node."""
     REFUSED_REASON_NOT_REGISTERED: _RefusedReason.ValueType  # 6
-    """Its id is not registered, and it does not ask to be."""
+    """The node's id is not registered, and it does not ask to be."""
     REFUSED_REASON_REMOVED: _RefusedReason.ValueType  # 7
     """An operator removed it for good."""
     REFUSED_REASON_CLUSTER_FULL: _RefusedReason.ValueType  # 8
@@ -73,7 +73,7 @@ class _RefusedReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refused
     REFUSED_REASON_OLD_EPOCH: _RefusedReason.ValueType  # 9
     """The node has seen a higher epoch or generation than this scheduler's."""
     REFUSED_REASON_PROTOCOL: _RefusedReason.ValueType  # 10
-    """It sent something that the protocol does not allow."""
+    """The node sent something that the protocol does not allow."""
 
 class RefusedReason(_RefusedReason, metaclass=_RefusedReasonEnumTypeWrapper):
     """Why a node may not connect."""
@@ -81,17 +81,17 @@ class RefusedReason(_RefusedReason, metaclass=_RefusedReasonEnumTypeWrapper):
 REFUSED_REASON_UNSPECIFIED: RefusedReason.ValueType  # 0
 """Not known: a newer reason; the message says it."""
 REFUSED_REASON_WRONG_CLUSTER: RefusedReason.ValueType  # 1
-"""It belongs to another cluster. Never tried again with this scheduler."""
+"""The node belongs to another cluster. Never tried again with this scheduler."""
 REFUSED_REASON_CLONE: RefusedReason.ValueType  # 2
 """A stream with the same node id and a higher life is up."""
 REFUSED_REASON_TOO_OLD: RefusedReason.ValueType  # 3
-"""Its version is below the cluster's `min_version`."""
+"""The node's version is below the cluster's `min_version`."""
 REFUSED_REASON_LEADER_TOO_OLD: RefusedReason.ValueType  # 4
 """The leader's version is below the node's `min_version`."""
 REFUSED_REASON_NAME_TAKEN: RefusedReason.ValueType  # 5
-"""Its name belongs to another node."""
+"""The node's name belongs to another node."""
 REFUSED_REASON_NOT_REGISTERED: RefusedReason.ValueType  # 6
-"""Its id is not registered, and it does not ask to be."""
+"""The node's id is not registered, and it does not ask to be."""
 REFUSED_REASON_REMOVED: RefusedReason.ValueType  # 7
 """An operator removed it for good."""
 REFUSED_REASON_CLUSTER_FULL: RefusedReason.ValueType  # 8
@@ -99,7 +99,7 @@ REFUSED_REASON_CLUSTER_FULL: RefusedReason.ValueType  # 8
 REFUSED_REASON_OLD_EPOCH: RefusedReason.ValueType  # 9
 """The node has seen a higher epoch or generation than this scheduler's."""
 REFUSED_REASON_PROTOCOL: RefusedReason.ValueType  # 10
-"""It sent something that the protocol does not allow."""
+"""The node sent something that the protocol does not allow."""
 Global___RefusedReason: _TypeAlias = RefusedReason  # noqa: Y015
 
 class _UpgradeStep:
@@ -144,11 +144,11 @@ class CompareGenerationsRequest(_message.Message):
     GENERATION_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
-    """Its cluster."""
+    """The caller's cluster."""
     generation: _builtins.int
     """Generation of the cluster in its etcd."""
     address: _builtins.str
-    """Its address, "HOST:PORT"."""
+    """The caller's address, "HOST:PORT"."""
     def __init__(
         self,
         *,
@@ -196,11 +196,11 @@ class CheckIdentityRequest(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     BOOT_ID_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
-    """Its cluster."""
+    """The host's cluster."""
     node_id: _builtins.bytes
     """The node id on its disk."""
     boot_id: _builtins.str
-    """Its kernel's boot id."""
+    """The boot id of the host's kernel."""
     def __init__(
         self,
         *,
@@ -249,7 +249,7 @@ class RenewGrantsRequest(_message.Message):
     CLAIMS_FIELD_NUMBER: _builtins.int
     ACCEPTS_DEPUTY_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
-    """Its cluster."""
+    """The node's cluster."""
     node_id: _builtins.bytes
     """The node."""
     accepts_deputy: _builtins.bool
@@ -258,7 +258,7 @@ class RenewGrantsRequest(_message.Message):
     """
     @_builtins.property
     def claims(self) -> _containers.RepeatedCompositeFieldContainer[Global___GrantClaim]:
-        """At most 508. Those that are not held are ignored, and no lease is released."""
+        """The lease claims, at most 508. Claims that are not held are ignored, and no lease is released."""
 
     def __init__(
         self,
@@ -288,7 +288,7 @@ class RenewGrantsResponse(_message.Message):
     """Seconds that they last, from when the request was sent."""
     @_builtins.property
     def task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Their tasks."""
+        """The ids of the tasks whose leases were renewed."""
 
     def __init__(
         self,
@@ -357,7 +357,7 @@ class SessionRequest(_message.Message):
 
     @_builtins.property
     def evidence(self) -> Global___EvidenceReport:
-        """What its own probes found of other nodes."""
+        """What the node's own probes found of other nodes."""
 
     @_builtins.property
     def pong(self) -> Global___Pong:
@@ -385,15 +385,15 @@ class SessionRequest(_message.Message):
 
     @_builtins.property
     def requests(self) -> Global___RequestReport:
-        """What its proxy has answered."""
+        """What the node's proxy has answered."""
 
     @_builtins.property
     def encryption(self) -> Global___EncryptionReport:
-        """How far it is with the network's encryption (wire_minor 11)."""
+        """How far the node is with the network's encryption (wire_minor 11)."""
 
     @_builtins.property
     def upgrade(self) -> Global___UpgradeReport:
-        """Its release, and its last step of an upgrade (wire_minor 13)."""
+        """The node's release, and its last step of an upgrade (wire_minor 13)."""
 
     @_builtins.property
     def kept_volumes(self) -> Global___KeptVolumeReport:
@@ -413,7 +413,7 @@ class SessionRequest(_message.Message):
 
     @_builtins.property
     def entry(self) -> _entry_pb2.EntryReport:
-        """Its state as an entry node."""
+        """The node's state as an entry node."""
 
     @_builtins.property
     def floating(self) -> _entry_pb2.FloatingReport:
@@ -484,8 +484,8 @@ class Hello(_message.Message):
     python: type=StoreRevision
     """
     is_new: _builtins.bool
-    """It starts for the first time and asks to be registered; else an id that is not registered is
-    refused.
+    """The node starts for the first time and asks to be registered; else an id that is not registered
+    is refused.
     """
     assignment_digest: _builtins.bytes
     """SHA-256 of the assignment that it holds, with its revisions and projects. Empty: it holds none,
@@ -507,8 +507,8 @@ class Hello(_message.Message):
 
     @_builtins.property
     def last_leader(self) -> _state_pb2.WitnessEvidence:
-        """What its probes find of the host of the leader that it last knew, read before it learnt of
-        this one. Absent: it knew none.
+        """What the node's probes find of the host of the leader that it last knew, read before it learnt
+        of this one. Absent: it knew none.
         """
 
     @_builtins.property
@@ -563,7 +563,7 @@ class AttemptReports(_message.Message):
     """
     @_builtins.property
     def attempts(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.AttemptReport]:
-        """At most one for each task: its newest attempt."""
+        """The newest attempt of each task, at most one for each."""
 
     @_builtins.property
     def forgotten_tasks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
@@ -607,7 +607,7 @@ class PullProgress(_message.Message):
     DONE_BYTES_FIELD_NUMBER: _builtins.int
     TOTAL_BYTES_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
-    """Its reference."""
+    """The image's reference."""
     done_bytes: _builtins.int
     """Bytes fetched."""
     total_bytes: _builtins.int
@@ -684,7 +684,7 @@ class MissingCapabilities(_message.Message):
     NAMES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """All of them; empty: none."""
+        """All capabilities that the node lacks; empty: none."""
 
     def __init__(
         self,
@@ -710,7 +710,7 @@ class RequestReport(_message.Message):
     ROUTES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___RouteRequests]:
-        """At most 10,000."""
+        """The counters by route and task, at most 10,000."""
 
     def __init__(
         self,
@@ -750,7 +750,7 @@ class RouteRequests(_message.Message):
     requests: _builtins.int
     """Requests that have ended."""
     errors: _builtins.int
-    """Those with a status of 5xx."""
+    """The requests with a status of 5xx."""
     silent_errors: _builtins.int
     """Requests that failed without a status of 5xx: the client gave up before the response began, or
     the gRPC status names a fault of the server. Since minor version 8.
@@ -803,7 +803,7 @@ class EncryptionReport(_message.Message):
     step: _builtins.int
     """The step."""
     setup_problem: _builtins.str
-    """Why it could not be applied; empty: it was."""
+    """Why the step could not be applied; empty: it was."""
     test_problem: _builtins.str
     """Why the next key does not reach all peers; empty: it does, or is not being tested."""
     @_builtins.property
@@ -812,7 +812,7 @@ class EncryptionReport(_message.Message):
 
     @_builtins.property
     def paths(self) -> _state_pb2.NodePaths:
-        """Its paths. Absent: it has no mesh address."""
+        """How the node reaches the other nodes. Absent: it has no mesh address."""
 
     def __init__(
         self,
@@ -848,7 +848,7 @@ class DamagedObject(_message.Message):
     kind: _builtins.str
     """"container", "volume", "image", "network" or "file"."""
     name: _builtins.str
-    """Its name on the node."""
+    """The object's name on the node."""
     cause: _builtins.str
     """What fails, on one line."""
     project: _builtins.str
@@ -924,15 +924,17 @@ class FaultReport(_message.Message):
     CONFLICTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.Fault]:
-        """All of them; empty: none."""
+        """All faults of the node; empty: none."""
 
     @_builtins.property
     def damaged_objects(self) -> _containers.RepeatedCompositeFieldContainer[Global___DamagedObject]:
-        """At most 100; they are no faults of the node as a whole. Since wire minor 20."""
+        """The damaged objects, at most 100; they are no faults of the node as a whole. Since wire minor
+        20.
+        """
 
     @_builtins.property
     def conflicts(self) -> _containers.RepeatedCompositeFieldContainer[Global___ContainerConflict]:
-        """At most 100. Since wire minor 20."""
+        """The containers that are in the way of a service, at most 100. Since wire minor 20."""
 
     def __init__(
         self,
@@ -964,7 +966,7 @@ class EvidenceReport(_message.Message):
     """The list is complete; else the findings about members that are not listed stand."""
     @_builtins.property
     def evidence(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.WitnessEvidence]:
-        """At most one for each target. `reporter` is the node itself."""
+        """The findings, at most one for each target. `reporter` is the node itself."""
 
     def __init__(
         self,
@@ -1016,7 +1018,7 @@ class Goodbye(_message.Message):
     KIND_FIELD_NUMBER: _builtins.int
     DRAIN_TIMEOUT_S_FIELD_NUMBER: _builtins.int
     kind: _types_pb2.GoodbyeKind.ValueType
-    """How."""
+    """How the node leaves."""
     drain_timeout_s: _builtins.float
     """With SHUTDOWN: how long it will wait for its tasks to move, seconds; the leader ends the
     stream when they have.
@@ -1048,13 +1050,15 @@ class AssignmentResult(_message.Message):
     IS_ACCEPTED_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     mod_revision: _builtins.int
-    """Its store revision.
+    """The assignment's store revision.
     python: type=StoreRevision
     """
     is_accepted: _builtins.bool
-    """It was persisted and is being carried out. False: it was refused, and the former one stands."""
+    """The assignment was persisted and is being carried out. False: it was refused, and the former
+    one stands.
+    """
     reason: _builtins.str
-    """Why it was refused, one sentence: a lower epoch, a revision's spec is missing …"""
+    """Why the assignment was refused, one sentence: a lower epoch, a revision's spec is missing …"""
     @_builtins.property
     def epoch(self) -> _state_pb2.Epoch:
         """Epoch of the assignment."""
@@ -1086,7 +1090,7 @@ class OrphanReport(_message.Message):
     ORPHANS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def orphans(self) -> _containers.RepeatedCompositeFieldContainer[Global___Orphan]:
-        """All of them, at most 508; empty: none."""
+        """All orphans of the node, at most 508; empty: none."""
 
     def __init__(
         self,
@@ -1116,14 +1120,14 @@ class Orphan(_message.Message):
     SLOT_FIELD_NUMBER: _builtins.int
     ATTEMPT_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
-    """Its task."""
+    """The container's task."""
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
-        """Its slot."""
+        """The container's slot."""
 
     @_builtins.property
     def attempt(self) -> _state_pb2.AttemptReport:
-        """Its attempt."""
+        """The container's newest attempt."""
 
     def __init__(
         self,
@@ -1202,9 +1206,9 @@ class LayerDatabase(_message.Message):
     ENGINE_FIELD_NUMBER: _builtins.int
     IS_FILE_FIELD_NUMBER: _builtins.int
     path: _builtins.str
-    """Its file or directory in the container, cut to 256 printable characters."""
+    """The database's file or directory in the container, cut to 256 printable characters."""
     engine: _builtins.str
-    """Whose files they are, such as "SQLite"."""
+    """The database engine that the files belong to, such as "SQLite"."""
     is_file: _builtins.bool
     """The path is a file."""
     def __init__(
@@ -1240,10 +1244,10 @@ class TaskLayer(_message.Message):
     problem: _builtins.str
     """Why the layer could not be read; empty: it was."""
     created_unix_s: _builtins.float
-    """When its container was created; 0: not known."""
+    """When the task's container was created; 0: not known."""
     @_builtins.property
     def databases(self) -> _containers.RepeatedCompositeFieldContainer[Global___LayerDatabase]:
-        """Its databases, at most 5."""
+        """The databases in the layer, at most 5."""
 
     @_builtins.property
     def changed_files(self) -> _types_pb2.ChangedFiles:
@@ -1303,11 +1307,11 @@ class KeptVolumeReport(_message.Message):
     RELEASED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
-        """Those that the node protects from `docker volume prune`."""
+        """The volumes that the node protects from `docker volume prune`."""
 
     @_builtins.property
     def released(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
-        """Those that it has released."""
+        """The volumes that the node has released."""
 
     def __init__(
         self,
@@ -1353,23 +1357,27 @@ class NodeVolume(_message.Message):
     name: _builtins.str
     """Name of the Docker volume."""
     driver: _builtins.str
-    """Its driver."""
+    """The volume's driver."""
     created_unix_s: _builtins.float
-    """When it was made, by Docker's record."""
+    """When the volume was made, by Docker's record."""
     used_unix_s: _builtins.float
-    """Of an anonymous volume: when a container with it last started or exited; 0: none has."""
+    """For an anonymous volume: when a container with it last started or exited; 0: none has."""
     is_dispensable: _builtins.bool
-    """Of an anonymous volume: it has no written files, or its slot now runs without it. False: it may have data."""
+    """For an anonymous volume: it has no written files, or its slot now runs without it. False: it
+    may have data.
+    """
     has_database: _builtins.bool
-    """It has the files of a database, and is not dispensable. Older nodes check only anonymous volumes."""
+    """The volume has the files of a database, and is not dispensable. Older nodes check only
+    anonymous volumes.
+    """
     is_unreadable: _builtins.bool
-    """Its files are in a storage pool that is missing, cannot be mounted, or lacks them."""
+    """The volume's files are in a storage pool that is missing, cannot be mounted, or lacks them."""
     is_adopted: _builtins.bool
     """The project did not create its data, so a removal of the project never deletes it."""
     is_releasable: _builtins.bool
-    """Of an adopted volume: a removal takes the project's labels from it; it is then not reported."""
+    """For an adopted volume: a removal takes the project's labels from it; it is then not reported."""
     is_unused: _builtins.bool
-    """Of an anonymous volume: its slot now runs on this node without it."""
+    """For an anonymous volume: its slot now runs on this node without it."""
     def __init__(
         self,
         *,
@@ -1442,12 +1450,12 @@ class GrantClaim(_message.Message):
     SLOT_FIELD_NUMBER: _builtins.int
     IS_HELD_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
-    """Its task."""
+    """The id of the task that claims the lease."""
     is_held: _builtins.bool
-    """It has a grant that has not run out."""
+    """The task has a grant that has not run out."""
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
-        """Its slot."""
+        """The task's slot."""
 
     def __init__(
         self,
@@ -1504,7 +1512,7 @@ class SessionResponse(_message.Message):
 
         REASON_FIELD_NUMBER: _builtins.int
         reason: _builtins.str
-        """Why, for the log."""
+        """The reason, for the log."""
         def __init__(
             self,
             *,
@@ -1614,7 +1622,7 @@ class SessionResponse(_message.Message):
         TASK_IDS_FIELD_NUMBER: _builtins.int
         @_builtins.property
         def task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-            """Their tasks, at most 508. Others are kept."""
+            """The task ids of the orphans, at most 508. Others are kept."""
 
         def __init__(
             self,
@@ -1813,9 +1821,9 @@ class Grant(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     WAIT_S_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
-    """Its task."""
+    """The id of the task that claims the lease."""
     wait_s: _builtins.float
-    """0: it may run. Else another task of its slot may run for so long, at most, seconds."""
+    """How many seconds at most another task of the slot may still run; 0: the claiming task may run."""
     def __init__(
         self,
         *,
@@ -1896,13 +1904,13 @@ class IngressConfig(_message.Message):
     KEPT_HEADERS_FIELD_NUMBER: _builtins.int
     WEB_FIELD_NUMBER: _builtins.int
     thumbprint: _builtins.str
-    """Of the cluster's account at the certificate authority: with it a proxy answers every challenge of
-    HTTP-01. Empty: there is no account.
+    """The key thumbprint of the cluster's account at the certificate authority: with it a proxy
+    answers every challenge of HTTP-01. Empty: there is no account.
     """
     is_served: _builtins.bool
     """The node runs a proxy. Otherwise nothing else is said, and it forgets what it had."""
     has_access_log: _builtins.bool
-    """It logs each request."""
+    """The proxy logs each request."""
     @_builtins.property
     def targets(self) -> _containers.RepeatedCompositeFieldContainer[Global___IngressTarget]:
         """The routes of all services, at most 10,000."""
@@ -1958,7 +1966,7 @@ class WebServerConfig(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     HAS_PROVIDER_FIELD_NUMBER: _builtins.int
     host: _builtins.str
-    """Its host name."""
+    """The dashboard's host name."""
     key: _builtins.str
     """The token with which its server connects to schedulers. It only allows attempts to log in.
     python: no_repr
@@ -1996,7 +2004,7 @@ class IngressTarget(_message.Message):
     IS_STOPPED_FIELD_NUMBER: _builtins.int
     AUTH_VIP_FIELD_NUMBER: _builtins.int
     vip: _builtins.str
-    """Its virtual IP; empty: it has none."""
+    """The service's virtual IP; empty: it has none."""
     wait_s: _builtins.int
     """How long a request waits for a container that accepts a connection, seconds, at most 300.
     0: 10.
@@ -2045,7 +2053,7 @@ class IngressReport(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     error: _builtins.str
-    """Why it rejects a newer one, at most 400 characters. Empty: it rejects none."""
+    """Why the proxy rejects a newer configuration, at most 400 characters. Empty: it rejects none."""
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedRoutes]:
         """One for each service with routes."""
@@ -2145,14 +2153,14 @@ class ServicePorts(_message.Message):
     DIGEST_FIELD_NUMBER: _builtins.int
     REFUSALS_FIELD_NUMBER: _builtins.int
     digest: _builtins.bytes
-    """Identifies its ports in ingress mode, including the refused ones."""
+    """A digest of the service's ports in ingress mode, including the refused ones."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service."""
 
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___PortRefusal]:
-        """Those that are not published."""
+        """The ports that are not published."""
 
     def __init__(
         self,
@@ -2178,9 +2186,9 @@ class PortRefusal(_message.Message):
     PORT_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     port: _builtins.str
-    """Such as "8080/tcp" or "[::1]:53/udp"."""
+    """The port, such as "8080/tcp" or "[::1]:53/udp"."""
     reason: _builtins.str
-    """Why."""
+    """Why the node cannot publish the port."""
     def __init__(
         self,
         *,
@@ -2213,7 +2221,7 @@ class IngressCertificate(_message.Message):
     chain: _builtins.bytes
     """Itself and those between it and its authority, PEM."""
     private_key: _builtins.bytes
-    """Its key, PEM.
+    """The certificate's key, PEM.
     python: no_repr
     """
     host: _builtins.str
@@ -2255,7 +2263,7 @@ class NodeConfig(_message.Message):
     """The current `ClusterRecord.range6_cidr`. Absent: as in `Welcome.cluster`."""
     @_builtins.property
     def record(self) -> _state_pb2.NodeRecord:
-        """Its registry entry: name, subnet, labels, availability."""
+        """The node's registry entry: name, subnet, labels, availability."""
 
     @_builtins.property
     def keyring(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.GossipKey]:
@@ -2354,7 +2362,7 @@ class Refused(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     RETRY_AFTER_S_FIELD_NUMBER: _builtins.int
     reason: Global___RefusedReason.ValueType
-    """Why."""
+    """Why the node may not connect."""
     message: _builtins.str
     """One sentence for people, with the next step."""
     retry_after_s: _builtins.float
@@ -2476,7 +2484,7 @@ class GetContentRequest(_message.Message):
     node_id: _builtins.bytes
     """The node that asks."""
     life: _builtins.int
-    """Its life; only that of its session is answered."""
+    """The boot number of the node's daemon; only that of its current session is answered."""
     project: _builtins.str
     """Name of the project."""
     @_builtins.property
@@ -2542,14 +2550,14 @@ class CopyImageRequest(_message.Message):
     node_id: _builtins.bytes
     """The node that asks."""
     life: _builtins.int
-    """Its life; only that of its session is answered."""
+    """The boot number of the node's daemon; only that of its current session is answered."""
     task_id: _builtins.bytes
     """A task of its assignment."""
     accepts_relay: _builtins.bool
     """The leader may deliver it with `OpenRelay.task_image`, and then responds without pieces."""
     @_builtins.property
     def held_chains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """As `ImageLookup.held_chains`."""
+        """The chain ids of layers that the archive may omit, as in `ImageLookup.held_chains`."""
 
     def __init__(
         self,
@@ -2605,7 +2613,7 @@ class ReadMetricsRequest(_message.Message):
     node_id: _builtins.bytes
     """The node that asks."""
     life: _builtins.int
-    """Its life; only that of its session is answered."""
+    """The boot number of the node's daemon; only that of its current session is answered."""
     task_id: _builtins.bytes
     """A task of its assignment."""
     path: _builtins.str
@@ -3050,9 +3058,9 @@ class BundleArchive(_message.Message):
     SHA256_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     sha256: _builtins.str
-    """In lower-case hexadecimal."""
+    """The archive's SHA-256, in lower-case hexadecimal."""
     size_bytes: _builtins.int
-    """At most 1 GiB."""
+    """The archive's size, at most 1 GiB."""
     def __init__(
         self,
         *,
@@ -3084,15 +3092,15 @@ class ProjectImageRequest(_message.Message):
     """The project."""
     @_builtins.property
     def load(self) -> _stream_pb2.ImageIdentity:
-        """As `OpenRelay.load_image`."""
+        """An image to load, as in `OpenRelay.load_image`."""
 
     @_builtins.property
     def fetch(self) -> _stream_pb2.ImageFetch:
-        """As `OpenRelay.fetch_image`."""
+        """An image to pull, as in `OpenRelay.fetch_image`."""
 
     @_builtins.property
     def query(self) -> _stream_pb2.ImageQuery:
-        """As `OpenRelay.inspect_images`."""
+        """The images to look up, as in `OpenRelay.inspect_images`."""
 
     def __init__(
         self,
@@ -3167,7 +3175,9 @@ class RelayRequest(_message.Message):
 
     @_builtins.property
     def end(self) -> Global___RelayEnd:
-        """It is over; the last message. Absent at the stream's end: the node or the network failed."""
+        """The relay has ended; the last message. Absent at the stream's end: the node or the network
+        failed.
+        """
 
     @_builtins.property
     def pull(self) -> Global___PullProgress:
@@ -3273,7 +3283,7 @@ class RelayHello(_message.Message):
     node_id: _builtins.bytes
     """The node."""
     life: _builtins.int
-    """Its life."""
+    """The boot number of the node's daemon."""
     relay_id: _builtins.bytes
     """The relay."""
     def __init__(
@@ -3336,7 +3346,7 @@ class RelayEnd(_message.Message):
     """Bytes of content that a copy moved."""
     @_builtins.property
     def error(self) -> _types_pb2.ErrorDetail:
-        """Absent: all went well."""
+        """The error that ended the relay. Absent: all went well."""
 
     def __init__(
         self,
@@ -3441,7 +3451,7 @@ class MembersAnswer(_message.Message):
     MEMBERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]:
-        """At most 1,000 a message; several messages for more."""
+        """The members, at most 1,000 a message; several messages for more."""
 
     def __init__(
         self,
@@ -3478,15 +3488,15 @@ class Member(_message.Message):
     FLAPS_FIELD_NUMBER: _builtins.int
     SINCE_S_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
-    """Its id."""
+    """The member's id."""
     name: _builtins.str
-    """Its name; empty: not known."""
+    """The member's name; empty: not known."""
     life: _builtins.int
     """The boot number of its daemon."""
     incarnation: _builtins.int
-    """Its incarnation."""
+    """The member's incarnation."""
     state: _state_pb2.MemberState.ValueType
-    """Its membership state.
+    """The member's membership state.
     python: default=ALIVE
     """
     seen: _state_pb2.ReachKind.ValueType
@@ -3494,7 +3504,7 @@ class Member(_message.Message):
     last_contact_s: _builtins.float
     """Age of the last direct contact; absent: none since the daemon started."""
     heard: _state_pb2.MemberState.ValueType
-    """Its state as reported by others; absent: no report."""
+    """The member's state as reported by others; absent: no report."""
     heard_from: _builtins.bytes
     """The reporter; empty: the member itself.
     python: type=NodeId
@@ -3502,12 +3512,12 @@ class Member(_message.Message):
     rtt_s: _builtins.float
     """Median round-trip time of the last probes, seconds. Absent: none answered."""
     flaps: _builtins.int
-    """How often it was declared dead and came back since this node's daemon started."""
+    """How often the member was declared dead and came back since this node's daemon started."""
     since_s: _builtins.float
-    """How long its state has been the same, seconds."""
+    """How long the member's state has been the same, seconds."""
     @_builtins.property
     def address(self) -> _types_pb2.Address:
-        """Where it is."""
+        """The member's address."""
 
     def __init__(
         self,
@@ -3633,20 +3643,20 @@ class StoredImage(_message.Message):
     image_id: _builtins.str
     """The engine's id of it, "sha256:…"."""
     size_bytes: _builtins.int
-    """Its size, with layers that other images have as well."""
+    """The image's size, with layers that other images have as well."""
     shared_bytes: _builtins.int
-    """Size of those layers; absent: not asked for, or not known."""
+    """Size of the layers that other images have as well; absent: not asked for, or not known."""
     created_unix_s: _builtins.float
-    """When it was built."""
+    """When the image was built."""
     containers: _builtins.int
     """Containers that use it, running or not."""
     @_builtins.property
     def tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its tags: "nginx:1.29". Empty: a dangling image."""
+        """The image's tags: "nginx:1.29". Empty: a dangling image."""
 
     @_builtins.property
     def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its names with the digests that registries know it by: "nginx@sha256:…"."""
+        """The image's names with the digests that registries know it by: "nginx@sha256:…"."""
 
     def __init__(
         self,
@@ -3693,15 +3703,15 @@ class StoredVolume(_message.Message):
     SNAPSHOT_BYTES_FIELD_NUMBER: _builtins.int
     HAS_KEPT_CONTAINER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Docker's name of it."""
+    """Docker's name of the volume."""
     driver: _builtins.str
-    """Its driver."""
+    """The volume's driver."""
     project: _builtins.str
     """Name of the project that it belongs to; empty: dray has not made it."""
     key: _builtins.str
-    """Its key under `volumes:` in the project's file."""
+    """The volume's key under `volumes:` in the project's file."""
     created_unix_s: _builtins.float
-    """When it was created; 0: not known."""
+    """When the volume was created; 0: not known."""
     size_bytes: _builtins.int
     """Size of its files; absent: not asked for, or not known."""
     generation: _builtins.int
@@ -3711,10 +3721,10 @@ class StoredVolume(_message.Message):
     operation: _builtins.str
     """What is being done with it: "move: copying"; empty: nothing. The scheduler fills it in."""
     is_unreadable: _builtins.bool
-    """Its files are missing from the node's storage pool; the scheduler fills it in."""
+    """The volume's files are missing from the node's storage pool; the scheduler fills it in."""
     snapshot_bytes: _builtins.int
-    """What its snapshots hold on this node, and no volume uses; absent: it is not replicated, or
-    this is not asked for or not known.
+    """What the volume's snapshots hold on this node, and no volume uses; absent: it is not
+    replicated, or this is not asked for or not known.
     """
     has_kept_container: _builtins.bool
     """The container of a stopped service has it, which is not among `users`."""
@@ -3730,7 +3740,7 @@ class StoredVolume(_message.Message):
 
     @_builtins.property
     def stopped_users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those of `users` that are no tasks, and do not run."""
+        """The containers among `users` that are not tasks, and do not run."""
 
     def __init__(
         self,
@@ -3780,8 +3790,8 @@ class StorageRemoval(_message.Message):
     build_cache: _builtins.bool
     """Also remove the build cache."""
     build_cache_unused_s: _builtins.int
-    """Of the build cache, only what no build has used for so many seconds; 0: all of it, which an
-    older node always removes.
+    """Remove only the build cache that no build has used for this many seconds; 0: all of it, which
+    an older node always removes.
     """
     removes_kept_containers: _builtins.bool
     """The containers of stopped services go with their anonymous volumes, as they always do with
@@ -3824,9 +3834,9 @@ class StorageRemoved(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     FREED_BYTES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name, as it was given; empty: the build cache."""
+    """The name of the image or volume, as it was given; empty: the build cache."""
     problem: _builtins.str
-    """Why it stays; empty: it is gone."""
+    """Why the object stays; empty: it is gone."""
     freed_bytes: _builtins.int
     """What became free; 0: not known."""
     def __init__(
@@ -3935,17 +3945,17 @@ class DataEntry(_message.Message):
     name: _builtins.str
     """Docker's name of the volume, or the path."""
     has_content: _builtins.bool
-    """It has files, or they could not be listed."""
+    """The volume or path has files, or they could not be listed."""
     database: _builtins.str
     """The database whose files it has, such as "PostgreSQL"; empty: none was recognized."""
     size_bytes: _builtins.int
     """Size of the files that were seen."""
     is_partial: _builtins.bool
-    """It may have more files than were seen."""
+    """The volume or path may have more files than were seen."""
     modified_unix_s: _builtins.float
     """When the newest of those files was modified; 0: unknown."""
     is_remote: _builtins.bool
-    """It is not on the node's own disks, and was not read."""
+    """The volume or path is not on the node's own disks, and was not read."""
     project: _builtins.str
     """The project that owns the volume; empty: none."""
     database_directory: _builtins.str
@@ -3992,19 +4002,21 @@ class DataWriter(_message.Message):
     SERVER_DIRECTORY_FIELD_NUMBER: _builtins.int
     IS_TASK_FIELD_NUMBER: _builtins.int
     container: _builtins.str
-    """Its name."""
+    """The container's name."""
     project: _builtins.str
-    """Its Compose project or Swarm stack; empty: none."""
+    """The container's Compose project or Swarm stack; empty: none."""
     service: _builtins.str
-    """Its service there."""
+    """The container's service in that project or stack."""
     target: _builtins.str
     """The path of the mount in the container."""
     is_running: _builtins.bool
-    """It runs, is paused, or is being restarted."""
+    """The container runs, is paused, or is being restarted."""
     server_directory: _builtins.str
     """The directory in the mount on which it runs a known database server; empty: it runs none."""
     is_task: _builtins.bool
-    """It is a task's container; only those that run a database server are listed."""
+    """The container belongs to a task; such containers are listed only if they run a database server
+    are listed.
+    """
     def __init__(
         self,
         *,
@@ -4036,7 +4048,7 @@ class SecondServer(_message.Message):
     project: _builtins.str
     """The task's project."""
     service: _builtins.str
-    """Its service."""
+    """The task's service."""
     message: _builtins.str
     """Which container and which data, as far as the project's users may know."""
     def __init__(
@@ -4070,7 +4082,7 @@ class UsageQuery(_message.Message):
     project: _builtins.str
     """Also what the slots of this project used; empty: only the machine."""
     service: _builtins.str
-    """… and only of this service; empty: of all."""
+    """Only the slots of this service of the project; empty: of all services."""
     def __init__(
         self,
         *,
@@ -4137,7 +4149,7 @@ class SlotUsage(_message.Message):
 
     @_builtins.property
     def used(self) -> Global___UsageSeries:
-        """What it used.
+        """The slot's resource usage.
         python: default=empty
         """
 
@@ -4226,7 +4238,9 @@ class DnsQuery(_message.Message):
     project: _builtins.str
     """Ask as a container of this project; empty: as the node itself."""
     service: _builtins.str
-    """… and of this service, whose networks decide what it may see; empty: all."""
+    """Ask as a container of this service of the project, whose networks decide what it may see;
+    empty: all.
+    """
     def __init__(
         self,
         *,
@@ -4267,7 +4281,7 @@ class DnsAnswer(_message.Message):
     """Nothing usable was left: the last running endpoints are served."""
     @_builtins.property
     def records(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """In presentation form."""
+        """The records, in presentation form."""
 
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___DnsEndpoint]:
@@ -4305,14 +4319,14 @@ class DnsEndpoint(_message.Message):
     IS_USED_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
-    """Its node."""
+    """The endpoint's node."""
     node_name: _builtins.str
     """Name of the node."""
     is_used: _builtins.bool
-    """It is in the answer."""
+    """The endpoint is in the answer."""
     reason: _builtins.str
-    """Why it is, or is not: "healthy", "unhealthy", "node is dead", "another network", "older task
-    of the slot".
+    """Why the endpoint is or is not in the answer: "healthy", "unhealthy", "node is dead", "another
+    network", "older task of the slot".
     """
     @_builtins.property
     def endpoint(self) -> _state_pb2.Endpoint:
@@ -4359,9 +4373,9 @@ class UpgradeOrder(_message.Message):
     version: _builtins.str
     """The release."""
     sha256: _builtins.str
-    """Of its bundle for this node; empty: the release must be installed."""
+    """The SHA-256 of the release's bundle for this node; empty: the release must be installed."""
     size_bytes: _builtins.int
-    """Of that bundle."""
+    """The size of the release's bundle for this node."""
     kept_version: _builtins.str
     """A release that must not be pruned."""
     timeout_s: _builtins.float
@@ -4407,14 +4421,14 @@ class UpgradeReport(_message.Message):
     is_running: _builtins.bool
     """The step is in progress."""
     problem: _builtins.str
-    """Why it has failed; empty: it has not."""
+    """Why the step has failed; empty: it has not."""
     log_tail: _builtins.str
     """The last log lines of what has failed."""
     has_restarted: _builtins.bool
     """The node daemon has restarted since the step ended, but the host has not."""
     @_builtins.property
     def order(self) -> Global___UpgradeOrder:
-        """Absent: it has had none."""
+        """The node's last order. Absent: it has had none."""
 
     def __init__(
         self,

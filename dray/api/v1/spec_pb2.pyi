@@ -167,11 +167,13 @@ class _UnhealthyActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Unhea
     UNHEALTHY_ACTION_UNSPECIFIED: _UnhealthyAction.ValueType  # 0
     """Absent: what the field says of it."""
     UNHEALTHY_ACTION_KEEP: _UnhealthyAction.ValueType  # 1
-    """It keeps running."""
+    """The container keeps running."""
     UNHEALTHY_ACTION_RESTART: _UnhealthyAction.ValueType  # 2
-    """It is restarted within the service's `unavailable_max`, by default one replica at a time."""
+    """The container is restarted within the service's `unavailable_max`, by default one replica at a
+    time.
+    """
     UNHEALTHY_ACTION_RESTART_AT_ONCE: _UnhealthyAction.ValueType  # 3
-    """It is restarted whatever the other replicas do."""
+    """The container is restarted whatever the other replicas do."""
 
 class UnhealthyAction(_UnhealthyAction, metaclass=_UnhealthyActionEnumTypeWrapper):
     """What a node does with an unhealthy container that has a restart policy."""
@@ -179,11 +181,13 @@ class UnhealthyAction(_UnhealthyAction, metaclass=_UnhealthyActionEnumTypeWrappe
 UNHEALTHY_ACTION_UNSPECIFIED: UnhealthyAction.ValueType  # 0
 """Absent: what the field says of it."""
 UNHEALTHY_ACTION_KEEP: UnhealthyAction.ValueType  # 1
-"""It keeps running."""
+"""The container keeps running."""
 UNHEALTHY_ACTION_RESTART: UnhealthyAction.ValueType  # 2
-"""It is restarted within the service's `unavailable_max`, by default one replica at a time."""
+"""The container is restarted within the service's `unavailable_max`, by default one replica at a
+time.
+"""
 UNHEALTHY_ACTION_RESTART_AT_ONCE: UnhealthyAction.ValueType  # 3
-"""It is restarted whatever the other replicas do."""
+"""The container is restarted whatever the other replicas do."""
 Global___UnhealthyAction: _TypeAlias = UnhealthyAction  # noqa: Y015
 
 class _RestartAction:
@@ -273,7 +277,7 @@ class _OverlapEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Overlap.Value
     OVERLAP_SKIP: _Overlap.ValueType  # 1
     """Nothing: the job runs again at the next tick."""
     OVERLAP_WAIT: _Overlap.ValueType  # 2
-    """It runs when the earlier run has ended. Several ticks that wait are one run."""
+    """The job runs when the earlier run has ended. Several ticks that wait are one run."""
     OVERLAP_REPLACE: _Overlap.ValueType  # 3
     """The earlier run is ended, then it runs."""
 
@@ -285,7 +289,7 @@ OVERLAP_UNSPECIFIED: Overlap.ValueType  # 0
 OVERLAP_SKIP: Overlap.ValueType  # 1
 """Nothing: the job runs again at the next tick."""
 OVERLAP_WAIT: Overlap.ValueType  # 2
-"""It runs when the earlier run has ended. Several ticks that wait are one run."""
+"""The job runs when the earlier run has ended. Several ticks that wait are one run."""
 OVERLAP_REPLACE: Overlap.ValueType  # 3
 """The earlier run is ended, then it runs."""
 Global___Overlap: _TypeAlias = Overlap  # noqa: Y015
@@ -327,7 +331,7 @@ class _PullPolicyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PullPolicy
     PULL_POLICY_ALWAYS: _PullPolicy.ValueType  # 2
     """Before every start."""
     PULL_POLICY_NEVER: _PullPolicy.ValueType  # 3
-    """Not at all: it must be there."""
+    """The node never pulls the image, which must be there."""
     PULL_POLICY_REFRESH: _PullPolicy.ValueType  # 4
     """When the local copy is older than `ImageOptions.pull_refresh_after_s` (`daily`, `weekly`,
     `every_…`).
@@ -343,7 +347,7 @@ PULL_POLICY_MISSING: PullPolicy.ValueType  # 1
 PULL_POLICY_ALWAYS: PullPolicy.ValueType  # 2
 """Before every start."""
 PULL_POLICY_NEVER: PullPolicy.ValueType  # 3
-"""Not at all: it must be there."""
+"""The node never pulls the image, which must be there."""
 PULL_POLICY_REFRESH: PullPolicy.ValueType  # 4
 """When the local copy is older than `ImageOptions.pull_refresh_after_s` (`daily`, `weekly`,
 `every_…`).
@@ -653,11 +657,11 @@ class _NetworkModeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NetworkMo
     NETWORK_MODE_NONE: _NetworkMode.ValueType  # 3
     """Loopback only."""
     NETWORK_MODE_SERVICE: _NetworkMode.ValueType  # 4
-    """That of another service's container on the same node; `TaskTemplate.network_mode_target`
-    names the service.
+    """The network stack of another service's container on the same node;
+    `TaskTemplate.network_mode_target` names the service.
     """
     NETWORK_MODE_CONTAINER: _NetworkMode.ValueType  # 5
-    """That of a container that dray does not run; `network_mode_target` names it."""
+    """The network stack of a container that dray does not run; `network_mode_target` names it."""
 
 class NetworkMode(_NetworkMode, metaclass=_NetworkModeEnumTypeWrapper):
     """Which network stack a container gets (`network_mode`)."""
@@ -671,11 +675,11 @@ NETWORK_MODE_HOST: NetworkMode.ValueType  # 2
 NETWORK_MODE_NONE: NetworkMode.ValueType  # 3
 """Loopback only."""
 NETWORK_MODE_SERVICE: NetworkMode.ValueType  # 4
-"""That of another service's container on the same node; `TaskTemplate.network_mode_target`
-names the service.
+"""The network stack of another service's container on the same node;
+`TaskTemplate.network_mode_target` names the service.
 """
 NETWORK_MODE_CONTAINER: NetworkMode.ValueType  # 5
-"""That of a container that dray does not run; `network_mode_target` names it."""
+"""The network stack of a container that dray does not run; `network_mode_target` names it."""
 Global___NetworkMode: _TypeAlias = NetworkMode  # noqa: Y015
 
 class _DependencyCondition:
@@ -687,11 +691,11 @@ class _DependencyConditionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_D
     DEPENDENCY_CONDITION_UNSPECIFIED: _DependencyCondition.ValueType  # 0
     """Absent: what the field says of it."""
     DEPENDENCY_CONDITION_STARTED: _DependencyCondition.ValueType  # 1
-    """It runs."""
+    """The other service runs."""
     DEPENDENCY_CONDITION_HEALTHY: _DependencyCondition.ValueType  # 2
-    """It runs and its check says healthy."""
+    """The other service runs and its check says healthy."""
     DEPENDENCY_CONDITION_COMPLETED: _DependencyCondition.ValueType  # 3
-    """It ended with exit code 0."""
+    """The other service ended with exit code 0."""
 
 class DependencyCondition(_DependencyCondition, metaclass=_DependencyConditionEnumTypeWrapper):
     """What must hold of the other service before this one starts."""
@@ -699,11 +703,11 @@ class DependencyCondition(_DependencyCondition, metaclass=_DependencyConditionEn
 DEPENDENCY_CONDITION_UNSPECIFIED: DependencyCondition.ValueType  # 0
 """Absent: what the field says of it."""
 DEPENDENCY_CONDITION_STARTED: DependencyCondition.ValueType  # 1
-"""It runs."""
+"""The other service runs."""
 DEPENDENCY_CONDITION_HEALTHY: DependencyCondition.ValueType  # 2
-"""It runs and its check says healthy."""
+"""The other service runs and its check says healthy."""
 DEPENDENCY_CONDITION_COMPLETED: DependencyCondition.ValueType  # 3
-"""It ended with exit code 0."""
+"""The other service ended with exit code 0."""
 Global___DependencyCondition: _TypeAlias = DependencyCondition  # noqa: Y015
 
 class _LocalPlace:
@@ -715,11 +719,11 @@ class _LocalPlaceEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_LocalPlace
     LOCAL_PLACE_UNSPECIFIED: _LocalPlace.ValueType  # 0
     """Absent: refused."""
     LOCAL_PLACE_VOLUME: _LocalPlace.ValueType  # 1
-    """In a volume on one node, which may have it at the path itself."""
+    """The files are in a volume on one node, which may have it at the path itself."""
     LOCAL_PLACE_SERVER: _LocalPlace.ValueType  # 2
-    """In a read-only directory of one node, with mirrors on others."""
+    """The files are in a read-only directory of one node, with mirrors on others."""
     LOCAL_PLACE_COPY: _LocalPlace.ValueType  # 3
-    """In a read-only copy, on any node."""
+    """The files are in a read-only copy, on any node."""
     LOCAL_PLACE_EMPTY: _LocalPlace.ValueType  # 4
     """Nowhere: it is read-only, and had no files."""
     LOCAL_PLACE_NODE_PATH: _LocalPlace.ValueType  # 5
@@ -731,11 +735,11 @@ class LocalPlace(_LocalPlace, metaclass=_LocalPlaceEnumTypeWrapper):
 LOCAL_PLACE_UNSPECIFIED: LocalPlace.ValueType  # 0
 """Absent: refused."""
 LOCAL_PLACE_VOLUME: LocalPlace.ValueType  # 1
-"""In a volume on one node, which may have it at the path itself."""
+"""The files are in a volume on one node, which may have it at the path itself."""
 LOCAL_PLACE_SERVER: LocalPlace.ValueType  # 2
-"""In a read-only directory of one node, with mirrors on others."""
+"""The files are in a read-only directory of one node, with mirrors on others."""
 LOCAL_PLACE_COPY: LocalPlace.ValueType  # 3
-"""In a read-only copy, on any node."""
+"""The files are in a read-only copy, on any node."""
 LOCAL_PLACE_EMPTY: LocalPlace.ValueType  # 4
 """Nowhere: it is read-only, and had no files."""
 LOCAL_PLACE_NODE_PATH: LocalPlace.ValueType  # 5
@@ -751,9 +755,9 @@ class GenericResource(_message.Message):
     KIND_FIELD_NUMBER: _builtins.int
     QUANTITY_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
-    """Its name, "ssd-slot"."""
+    """The resource's name, "ssd-slot"."""
     quantity: _builtins.int
-    """How many: what a service asks of one replica, or what a node has. > 0."""
+    """The amount: what a service asks of one replica, or what a node has. > 0."""
     def __init__(
         self,
         *,
@@ -784,7 +788,7 @@ class DeviceRequest(_message.Message):
     driver: _builtins.str
     """The driver, "nvidia"; empty: Docker chooses by capabilities."""
     count: _builtins.int
-    """How many; -1 means all. Ignored (0) when `device_ids` names them."""
+    """The number of devices; -1 means all. Ignored (0) when `device_ids` names them."""
     @_builtins.property
     def device_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Particular devices, by the driver's ids."""
@@ -997,7 +1001,7 @@ class Ulimit(_message.Message):
     SOFT_FIELD_NUMBER: _builtins.int
     HARD_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name, "nofile"."""
+    """The limit's name, "nofile"."""
     soft: _builtins.int
     """Soft limit; -1: unlimited."""
     hard: _builtins.int
@@ -1204,7 +1208,7 @@ class Gpu(_message.Message):
     model: _builtins.str
     """"NVIDIA A100-SXM4-80GB"."""
     memory_bytes: _builtins.int
-    """Its memory; 0 when not known."""
+    """The GPU's memory; 0 when not known."""
     def __init__(
         self,
         *,
@@ -1229,7 +1233,7 @@ class NetworkMount(_message.Message):
     PATH_FIELD_NUMBER: _builtins.int
     EXPORT_FIELD_NUMBER: _builtins.int
     path: _builtins.str
-    """Where it is mounted, at most 1,024 characters."""
+    """Where the file system is mounted, at most 1,024 characters."""
     export: _builtins.str
     """Type and name of the data, "nfs4 files:/srv": the same on every node that has it. Empty: the
     data is the node's own.
@@ -1274,7 +1278,7 @@ class NodeCapacity(_message.Message):
     """Tasks that the node's subnet has addresses for. Absent: 508."""
     @_builtins.property
     def gpus(self) -> _containers.RepeatedCompositeFieldContainer[Global___Gpu]:
-        """Its GPUs."""
+        """The node's GPUs."""
 
     @_builtins.property
     def generic(self) -> _containers.RepeatedCompositeFieldContainer[Global___GenericResource]:
@@ -1282,7 +1286,9 @@ class NodeCapacity(_message.Message):
 
     @_builtins.property
     def mounts(self) -> _containers.RepeatedCompositeFieldContainer[Global___NetworkMount]:
-        """Its network file systems, and what is mounted below them, at most 64. Older nodes tell none."""
+        """The node's network file systems, and what is mounted below them, at most 64. Older nodes tell
+        none.
+        """
 
     def __init__(
         self,
@@ -1394,7 +1400,7 @@ class PrometheusTarget(_message.Message):
     QUERY_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
     url: _builtins.str
-    """Its address, "http://10.0.0.5:9090"."""
+    """The server's address, "http://10.0.0.5:9090"."""
     query: _builtins.str
     """A query with one number as its result."""
     target: _builtins.float
@@ -1527,7 +1533,7 @@ class IngressRoute(_message.Message):
     port: _builtins.int
     """Port in the service's containers."""
     path: _builtins.str
-    """Of paths, this one and those below it, such as "/api"; empty: all. The longest wins."""
+    """The route matches this path and those below it, such as "/api"; empty: all. The longest wins."""
     scheme: Global___IngressScheme.ValueType
     """HTTPS or HTTP. Absent: HTTPS."""
     certificate: _builtins.str
@@ -1554,7 +1560,7 @@ class IngressRoute(_message.Message):
 
     @_builtins.property
     def users(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
-        """Names of those who may pass, and bcrypt hashes of their passwords; empty: everybody."""
+        """Names of the users who may pass, and bcrypt hashes of their passwords; empty: everybody."""
 
     @_builtins.property
     def headers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
@@ -1663,11 +1669,11 @@ class JobRun(_message.Message):
     due_unix_s: _builtins.float
     """The tick that it runs for; 0: somebody asked for it."""
     stopped: _builtins.str
-    """Why it is to end early; empty: it is not."""
+    """Why the run is to end early; empty: it is not."""
     is_attached: _builtins.bool
-    """Its container starts once a client has attached."""
+    """The run's container starts once a client has attached."""
     is_standalone: _builtins.bool
-    """Its service was not deployed when it was created."""
+    """The run's service was not deployed when it was created."""
     def __init__(
         self,
         *,
@@ -1720,13 +1726,13 @@ class ServiceExtensions(_message.Message):
     HAS_EXPLICIT_WAIT_FIELD_NUMBER: _builtins.int
     ON_RESTART_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
-    """At most one copy at any time, whatever fails."""
+    """The service runs at most one copy at any time, whatever fails."""
     priority: _builtins.int
     """Higher displaces lower when there is no room, -1000 to 1000."""
     preempt: _builtins.bool
-    """Whether it may displace tasks of lower priority."""
+    """Whether the service may displace tasks of lower priority."""
     policy: Global___PackingPolicy.ValueType
-    """How it is packed. Absent: INHERIT."""
+    """How the service is packed. Absent: INHERIT."""
     volume_loss: Global___VolumeLoss.ValueType
     """What the loss of a node with its volume means. Absent: WAIT."""
     session_affinity: Global___SessionAffinity.ValueType
@@ -1742,7 +1748,9 @@ class ServiceExtensions(_message.Message):
     all, since each one's successor runs first.
     """
     rebalance: Global___RebalanceMode.ValueType
-    """Whether its tasks are moved to even out the nodes. Absent: as the cluster's settings say."""
+    """Whether the service's tasks are moved to even out the nodes. Absent: as the cluster's settings
+    say.
+    """
     overlap: Global___Overlap.ValueType
     """What a tick does while an earlier run is under way. Absent: SKIP."""
     missed: Global___MissedTicks.ValueType
@@ -1752,13 +1760,16 @@ class ServiceExtensions(_message.Message):
     cluster's delay. From `wire_minor` 8 on.
     """
     volume_loss_max_s: _builtins.float
-    """It fails over to a replica of its volumes automatically if at most this much is lost, up to
-    604,800 s. Absent: never. With a duration, `volume_loss` is WAIT, so an older leader waits.
+    """The service fails over to a replica of its volumes automatically if at most this many seconds
+    of writes are lost, up to 604,800 s. Absent: never. With a duration, `volume_loss` is WAIT, so
+    an older leader waits.
     """
     prefer_same_zone: _builtins.bool
     """Connections go to replicas in the caller's zone while one is ready. From `wire_minor` 12 on."""
     on_unhealthy: Global___UnhealthyAction.ValueType
-    """Absent: KEEP for a container with data, otherwise RESTART. From `wire_minor` 14 on."""
+    """What a node does with an unhealthy container. Absent: KEEP for a container with data, otherwise
+    RESTART. From `wire_minor` 14 on.
+    """
     has_swarm_defaults: _builtins.bool
     """The Docker API created it, so an absent `on_unhealthy` means RESTART_AT_ONCE. It alone makes no
     new revision. From `wire_minor` 14 on.
@@ -1770,7 +1781,9 @@ class ServiceExtensions(_message.Message):
     has_explicit_wait: _builtins.bool
     """The file says `volume_loss: wait`, so the cluster's default does not apply."""
     on_restart: Global___RestartAction.ValueType
-    """Absent: KEEP, or REPLACE with `has_swarm_defaults`. From `wire_minor` 19 on."""
+    """Which container a replica gets when it starts again on its node. Absent: KEEP, or REPLACE with
+    `has_swarm_defaults`. From `wire_minor` 19 on.
+    """
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
         """Near to and away from what."""
@@ -1797,7 +1810,9 @@ class ServiceExtensions(_message.Message):
 
     @_builtins.property
     def member_set(self) -> Global___SetOptions:
-        """Absent: the cluster recognizes sets by their programs and data."""
+        """Whether the replicas are members of a set. Absent: the cluster recognizes sets by their
+        programs and data.
+        """
 
     def __init__(
         self,
@@ -1871,7 +1886,7 @@ class SetOptions(_message.Message):
     63 characters.
     """
     is_denied: _builtins.bool
-    """They are not members, even if they look like it."""
+    """The replicas are not members, even if they look like it."""
     @_builtins.property
     def primary_command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Exits with 0 in the container of the primary, which is updated last; empty: none."""
@@ -1941,9 +1956,9 @@ class EnvVar(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     VALUE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name; not empty."""
+    """The variable's name; not empty."""
     value: _builtins.str
-    """Its value, perhaps empty. Absent: the variable that the image sets is removed."""
+    """The variable's value, perhaps empty. Absent: the variable that the image sets is removed."""
     def __init__(
         self,
         *,
@@ -2085,7 +2100,7 @@ class Mount(_message.Message):
     FILES_DIGEST_FIELD_NUMBER: _builtins.int
     SERVER_DIRECTORY_FIELD_NUMBER: _builtins.int
     kind: Global___MountKind.ValueType
-    """What it is. Refused when absent."""
+    """The kind of mount. Refused when absent."""
     source: _builtins.str
     """Path on the node (BIND), name of the project's volume (VOLUME, CLUSTER; empty: anonymous),
     image (IMAGE).
@@ -2227,7 +2242,7 @@ class Healthcheck(_message.Message):
     START_INTERVAL_S_FIELD_NUMBER: _builtins.int
     RETRIES_FIELD_NUMBER: _builtins.int
     kind: Global___HealthcheckKind.ValueType
-    """How it is tested. Absent: INHERIT."""
+    """How health is tested. Absent: INHERIT."""
     interval_s: _builtins.float
     """Time between two tests, seconds."""
     timeout_s: _builtins.float
@@ -2334,7 +2349,7 @@ class Logging(_message.Message):
     """The driver; empty: the engine's default."""
     @_builtins.property
     def options(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
-        """Its options."""
+        """The driver's options."""
 
     def __init__(
         self,
@@ -2580,7 +2595,7 @@ class ContainerSpec(_message.Message):
     working_dir: _builtins.str
     """Absolute path; empty: the image's."""
     hostname: _builtins.str
-    """Absent: the slot's name."""
+    """The container's host name. Absent: the slot's name."""
     domainname: _builtins.str
     """As the file says it; empty: none."""
     init: _builtins.bool
@@ -2612,11 +2627,11 @@ class ContainerSpec(_message.Message):
 
     @_builtins.property
     def entrypoint(self) -> _types_pb2.StringList:
-        """Absent: the image's; an empty list clears it."""
+        """The entry point. Absent: the image's; an empty list clears it."""
 
     @_builtins.property
     def command(self) -> _types_pb2.StringList:
-        """Absent: the image's; an empty list clears it."""
+        """The command. Absent: the image's; an empty list clears it."""
 
     @_builtins.property
     def environment(self) -> _containers.RepeatedCompositeFieldContainer[Global___EnvVar]:
@@ -2652,7 +2667,7 @@ class ContainerSpec(_message.Message):
 
     @_builtins.property
     def healthcheck(self) -> Global___Healthcheck:
-        """Absent: the image's own, if it has one."""
+        """The health check. Absent: the image's own, if it has one."""
 
     @_builtins.property
     def post_start(self) -> _containers.RepeatedCompositeFieldContainer[Global___Hook]:
@@ -2688,7 +2703,7 @@ class ContainerSpec(_message.Message):
 
     @_builtins.property
     def limits(self) -> Global___ResourceLimits:
-        """What it may use. Absent: no limits."""
+        """What the container may use. Absent: no limits."""
 
     def __init__(
         self,
@@ -2758,7 +2773,7 @@ class ServiceMode(_message.Message):
     REPLICAS_FIELD_NUMBER: _builtins.int
     PARALLEL_MAX_FIELD_NUMBER: _builtins.int
     kind: Global___ServiceModeKind.ValueType
-    """How they are counted. Absent: REPLICATED."""
+    """How the tasks are counted. Absent: REPLICATED."""
     replicas: _builtins.int
     """Slots of REPLICATED, completions of REPLICATED_JOB, >= 0; 0 with the global kinds. Absent: 1."""
     parallel_max: _builtins.int
@@ -2902,7 +2917,7 @@ class PlacementConstraint(_message.Message):
     key: _builtins.str
     """The attribute, "node.labels.disk"."""
     op: Global___ConstraintOp.ValueType
-    """How it compares. Refused when absent."""
+    """The comparison operator. Refused when absent."""
     value: _builtins.str
     """The value."""
     def __init__(
@@ -3129,7 +3144,7 @@ class Dependency(_message.Message):
     restart: _builtins.bool
     """Restart this service after the other one was replaced."""
     required: _builtins.bool
-    """Whether it is an error when the other one is missing. Absent: true."""
+    """Whether a missing dependency is an error. Absent: true."""
     def __init__(
         self,
         *,
@@ -3249,11 +3264,11 @@ class ServiceSpec(_message.Message):
 
     @_builtins.property
     def mode(self) -> Global___ServiceMode:
-        """How many."""
+        """The service's mode and number of tasks."""
 
     @_builtins.property
     def placement(self) -> Global___Placement:
-        """Where."""
+        """Where the service's tasks may run."""
 
     @_builtins.property
     def update(self) -> Global___UpdatePolicy:
@@ -3261,7 +3276,7 @@ class ServiceSpec(_message.Message):
 
     @_builtins.property
     def rollback(self) -> Global___UpdatePolicy:
-        """How they are put back."""
+        """How tasks are replaced in a rollback."""
 
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___PublishedPort]:
@@ -3328,7 +3343,7 @@ class LocalPath(_message.Message):
     target: _builtins.str
     """Where the service mounts it."""
     place: Global___LocalPlace.ValueType
-    """Where its files are. Refused when absent."""
+    """Where the path's files are. Refused when absent."""
     key: _builtins.str
     """The path relative to the project's directory: "./certs"."""
     def __init__(
@@ -3404,7 +3419,7 @@ class NetworkSpec(_message.Message):
     key: _builtins.str
     """The key under `networks:`."""
     name: _builtins.str
-    """Its full name in the cluster; an external one is looked up by it."""
+    """The network's full name in the cluster; an external one is looked up by it."""
     external: _builtins.bool
     """Made by another project or by the operator, never made or removed by this one."""
     internal: _builtins.bool
@@ -3416,9 +3431,9 @@ class NetworkSpec(_message.Message):
     ipam_driver: _builtins.str
     """As the file says it; empty: dray's own."""
     enable_ipv4: _builtins.bool
-    """Absent: yes."""
+    """Whether the network has IPv4. Absent: yes."""
     enable_ipv6: _builtins.bool
-    """Absent: as the cluster has it."""
+    """Whether the network has IPv6. Absent: as the cluster has it."""
     @_builtins.property
     def driver_opts(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Options of the driver."""
@@ -3492,7 +3507,7 @@ class VolumeSpec(_message.Message):
     name: _builtins.str
     """Name of the Docker volume."""
     external: _builtins.bool
-    """It must exist; never made or removed by this project."""
+    """The volume must exist; never made or removed by this project."""
     driver: _builtins.str
     """Volume driver; empty: "local"."""
     copies: _builtins.int
@@ -3521,7 +3536,7 @@ class VolumeSpec(_message.Message):
 
     @_builtins.property
     def local(self) -> Global___LocalDirectory:
-        """It stands for a path beside the Compose file, which is its key. Since wire minor 17."""
+        """The volume stands for a path beside the Compose file, which is its key. Since wire minor 17."""
 
     def __init__(
         self,
@@ -3596,9 +3611,9 @@ class ConfigSpec(_message.Message):
     key: _builtins.str
     """The key under `configs:`."""
     name: _builtins.str
-    """Its full name in the cluster."""
+    """The config's full name in the cluster."""
     external: _builtins.bool
-    """It must exist in the cluster already; `content` is empty."""
+    """The config must exist in the cluster already; `content` is empty."""
     content: _builtins.bytes
     """The bytes, at most 500 kB (Docker's limit of a config)."""
     template_driver: _builtins.str
@@ -3651,9 +3666,9 @@ class SecretSpec(_message.Message):
     key: _builtins.str
     """The key under `secrets:`."""
     name: _builtins.str
-    """Its full name in the cluster."""
+    """The secret's full name in the cluster."""
     external: _builtins.bool
-    """It must exist in the cluster already; `content` is empty."""
+    """The secret must exist in the cluster already; `content` is empty."""
     content: _builtins.bytes
     """The bytes, at most 500 kB; never in a reply or a log."""
     driver: _builtins.str
@@ -3724,7 +3739,7 @@ class ProjectSource(_message.Message):
     only new ones. Empty: unknown. An older scheduler drops it.
     """
     has_compose_names: _builtins.bool
-    """Its containers get Compose's names. Once stored, it stays. Since `wire_minor` 20."""
+    """The project's containers get Compose's names. Once stored, it stays. Since `wire_minor` 20."""
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Compose files in the order of merging, relative to the project directory; "-" for a pipe."""
@@ -3791,10 +3806,12 @@ class BackupPolicy(_message.Message):
     pause_s: _builtins.float
     """The longest time for which writers may be frozen, 0.1 to 300 seconds. Absent: 10."""
     is_consistent: _builtins.bool
-    """False: the files are read in place, with no pause and no local copy. Absent: true."""
+    """Whether the backup shows a single moment. False: the files are read in place, with no pause and
+    no local copy. Absent: true.
+    """
     service: _builtins.str
-    """Whose container runs the hooks and the health check; empty: the only long-running service that
-    mounts the volume.
+    """The service whose container runs the hooks and the health check; empty: the only long-running
+    service that mounts the volume.
     """
     hook_timeout_s: _builtins.float
     """Timeout of each hook, in seconds. Absent: 3,600."""
@@ -3868,30 +3885,30 @@ class ProjectSpec(_message.Message):
     name: _builtins.str
     """The project's name: a DNS label."""
     policy: Global___PackingPolicy.ValueType
-    """How its services are packed when they do not say (`x-dray: {policy: …}` at the top). Absent:
-    INHERIT.
+    """How the project's services are packed when they do not say (`x-dray: {policy: …}` at the top).
+    Absent: INHERIT.
     """
     gang: _builtins.bool
     """Place all of it or nothing (`x-dray: {gang: true}`)."""
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceSpec]:
-        """Sorted by name."""
+        """The services, sorted by name."""
 
     @_builtins.property
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[Global___NetworkSpec]:
-        """Sorted by key."""
+        """The networks, sorted by key."""
 
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeSpec]:
-        """Sorted by key."""
+        """The volumes, sorted by key."""
 
     @_builtins.property
     def configs(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConfigSpec]:
-        """Sorted by key."""
+        """The configs, sorted by key."""
 
     @_builtins.property
     def secrets(self) -> _containers.RepeatedCompositeFieldContainer[Global___SecretSpec]:
-        """Sorted by key."""
+        """The secrets, sorted by key."""
 
     @_builtins.property
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
