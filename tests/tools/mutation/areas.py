@@ -53,7 +53,7 @@ AREAS: Final = {
     "leases": Area(
         {
             "node/fence/core.py": WHOLE_MODULE,
-            "node/fence/writers.py": WHOLE_MODULE,
+            "node/guard/writers.py": WHOLE_MODULE,
             f"{VOLUMES}/core/leases.py": (
                 "with_acquired assume_revoked measure_stopped_s has_expired"
             ),

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from dray.node.fence.writers import Writer, find_writers, list_mounted_volumes, stop_writer
 
-from dray.node.fence import writers
+from dray.node.guard import writers
+from dray.node.guard.writers import Writer, find_writers, list_mounted_volumes, stop_writer
 
 DB, WEB = "d" * 64, "e" * 64
 
