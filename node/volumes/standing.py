@@ -2,7 +2,8 @@
 
 Under a continuous grant the source sends changes as they come. Under any grant it sends when the
 leader's round is overdue, and before a snapshot of a database that may refer to its files. If
-those cannot be sent, the database's round fails too; only the leader makes exceptions.
+those cannot be sent, the database's round fails too; only the leader makes exceptions. Changed
+files ask for such a round instead of going alone, or old rows would refer to deleted files.
 
 Neither node can know whether the source still has the current copy, so a round is harmless even if
 it does not. The rules:
@@ -38,6 +39,7 @@ from dray.cluster.replication import (
     ReplicaVolume,
     StandingGrant,
 )
+from dray.cluster.round_marks import make_round_mark
 from dray.convert import from_bytes, to_bytes
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
@@ -51,6 +53,7 @@ from dray.utils.backoff import Backoff
 TAKEOVER_INTERVALS: Final = 1.5  # after the leader's last snapshot; the rest of two is for sending
 REPORTED_REPLICAS_MAX: Final = 4  # of one volume
 FAILURES_UNTIL_LOGGED: Final = 2  # a single round fails whenever a grant changes
+DATABASE_WAIT_MAX_S: Final = 6.0  # then changed files go alone; a database sends every 4 s
 STEP_TIMEOUT_S: Final = 600.0  # the holder may have much to flush
 _MESSAGE_BYTES_MAX: Final = 1_048_576
 _ROUND_ACTIONS: Final = (ReplicaAction.SNAPSHOT, ReplicaAction.SEND, ReplicaAction.RECEIVE)
@@ -125,9 +128,13 @@ class _Sender:
         began_s: When its last round began.
         due_at_s: When it next looks for changes.
         rounds_in_a_row: Those since it last found no changes.
+        wakeups: Ends the wait for its next decision.
         requests: Counts how often a database has asked for its changes to be sent.
         served_request: The last of these that needs no further wait.
         confirmed_request: The last of these whose changes the holder has stored.
+        database_id: The holder's replica of its only database, when that last asked.
+        waits_since_s: Since when its changes have waited for a database's round; None: they do not.
+        has_waiting_files: Files have asked for a round since its last one began.
         flushed_id: The snapshot that the volumes still equalled after a flush.
         failures: Failed rounds in a row.
         logged_error: The last of their errors that was logged.
@@ -136,9 +143,13 @@ class _Sender:
     began_s: float = -math.inf
     due_at_s: float = 0.0
     rounds_in_a_row: int = 0
-    requests: ChangeSignal = field(default_factory=ChangeSignal)
+    wakeups: ChangeSignal = field(default_factory=ChangeSignal)
+    requests: int = 0
     served_request: int = 0
     confirmed_request: int = 0
+    database_id: str = ""
+    waits_since_s: float | None = None
+    has_waiting_files: bool = False
     flushed_id: str = ""
     failures: int = 0
     logged_error: str = ""
@@ -232,8 +243,8 @@ class StandingRounds:
             self._leader_commands -= Counter(rounds.keys())
             self._command_ended.notify()
             for sender in self._senders.values():
-                if sender.served_request < sender.requests.version:
-                    sender.requests.notify()  # it may have waited for this command
+                if sender.served_request < sender.requests or sender.has_waiting_files:
+                    sender.wakeups.notify()  # it may have waited for this command
             for key in rounds.keys() & self._leader_rounds.keys():
                 self._leader_rounds[key].active_at_s = self._clock.monotonic_s()
 
@@ -284,21 +295,21 @@ class StandingRounds:
         sender = self._senders[grant] = _Sender()
         try:
             while True:
-                request = sender.requests.version
+                wakeup = sender.wakeups.version
                 wait_s = await self._send_if_due(grant, sender)
-                await wait_at_most(sender.requests.wait(request), max(wait_s, 0.01))
+                await wait_at_most(sender.wakeups.wait(wakeup), max(wait_s, 0.01))
         finally:
             if self._senders.get(grant) is sender:
                 del self._senders[grant]
-            self._serve(sender, sender.requests.version)
+            self._serve(sender, sender.requests)
 
     async def _send_if_due(self, grant: StandingGrant, sender: _Sender) -> float:
         """Send a round if there is a reason to; return the time until the next decision."""
-        now_s, request = self._clock.monotonic_s(), sender.requests.version
+        now_s, request = self._clock.monotonic_s(), sender.requests
         is_requested = request > sender.served_request
-        poll_s = (
-            CHANGE_POLL_INTERVAL_S if grant.is_continuous or is_requested else grant.interval_s / 2
-        )
+        is_prompt = grant.is_continuous or sender.has_waiting_files
+        is_polling = is_prompt or is_requested or sender.waits_since_s is not None
+        poll_s = CHANGE_POLL_INTERVAL_S if is_polling else grant.interval_s / 2
         is_backing_off = sender.failures > 0 and now_s < sender.due_at_s
         if is_backing_off or not self._continues_leader_round(grant):
             self._serve(sender, request)
@@ -309,19 +320,26 @@ class StandingRounds:
         awaits_leader = not is_overdue and not all(self._leader_rounds[k].is_sent for k in keys)
         if self._leader_commands.keys() & keys:
             return poll_s
-        is_wanted = is_requested or (grant.is_continuous and now_s >= sender.due_at_s)
+        is_wanted = is_requested or (is_prompt and now_s >= sender.due_at_s)
         if awaits_leader or not (is_overdue or is_wanted):
             times_s = (at_s - now_s for at_s in (overdue_at_s, sender.due_at_s) if at_s > now_s)
             return min(poll_s, *times_s)
-        sender.due_at_s = now_s + poll_s
+        sender.due_at_s = now_s + CHANGE_POLL_INTERVAL_S
         # Only the leader learns whether the holder has stored the snapshot of a leader's round.
         needs_proof = is_requested and _MARK not in self._leader_rounds[keys[0]].snapshot_id
+        database_id = sender.database_id if is_requested else ""
+        had_waiting_files = sender.has_waiting_files
         try:
             async with asyncio.timeout(None) as self._interruptions[grant]:
-                if is_overdue or needs_proof or await self._has_unsent_changes(grant, sender):
-                    sender.began_s = now_s
+                is_forced = needs_proof or sender.has_waiting_files
+                has_changes = is_forced or await self._has_unsent_changes(grant, sender)
+                if has_changes and not is_requested and self._wait_for_databases(grant, sender):
+                    return CHANGE_POLL_INTERVAL_S
+                sender.waits_since_s = None
+                if has_changes or is_overdue:
+                    sender.began_s, sender.has_waiting_files = now_s, False
                     sender.rounds_in_a_row += 1
-                    sender.due_at_s = now_s + await self._send_round(grant)
+                    sender.due_at_s = now_s + await self._send_round(grant, database_id)
                     sender.failures, sender.logged_error = 0, ""
                     if is_requested:  # the database's next round is likely to ask again
                         sender.due_at_s += CHANGE_POLL_INTERVAL_S / 2
@@ -334,11 +352,34 @@ class StandingRounds:
             self._log.debug("the leader has taken over a round", node=grant.transfer.target_name)
             return poll_s
         except DrayError as error:
+            sender.has_waiting_files |= had_waiting_files
             self._note_failure(grant, sender, error)
         finally:
             self._interruptions.pop(grant, None)
         self._serve(sender, request)
         return min(poll_s, sender.due_at_s - self._clock.monotonic_s())
+
+    def _list_databases(self, files: StandingGrant) -> list[StandingGrant]:
+        """Return the grants whose rounds first send these files."""
+        return [
+            other
+            for other in self._senders
+            if other.snapshot_prefix == files.snapshot_prefix
+            and files.volumes[0].spec.name in other.file_volumes
+        ]
+
+    def _wait_for_databases(self, grant: StandingGrant, sender: _Sender) -> bool:
+        """Ask the databases of changed files for a round; return whether the files wait for it."""
+        now_s = self._clock.monotonic_s()
+        if sender.waits_since_s is not None:
+            return now_s - sender.waits_since_s < DATABASE_WAIT_MAX_S
+        for other in self._list_databases(grant):
+            database = self._senders[other]
+            database.has_waiting_files = True
+            database.wakeups.notify()
+            if self._continues_leader_round(other) and not database.failures:
+                sender.waits_since_s = now_s
+        return sender.waits_since_s is not None
 
     async def _has_unsent_changes(self, grant: StandingGrant, sender: _Sender) -> bool:
         # One flush after each snapshot finds the writes that overlapped it. More would cost an
@@ -366,7 +407,7 @@ class StandingRounds:
         sender.served_request = request
         self._request_served.notify()
 
-    async def _send_files(self, grant: StandingGrant) -> None:
+    async def _send_files(self, grant: StandingGrant, replica_id: str) -> None:
         """Wait until the holder has all that was written to a grant's file volumes until now.
 
         Raises:
@@ -374,10 +415,11 @@ class StandingRounds:
         """
         requests: dict[str, tuple[_Sender, int]] = {}
         for other, sender in self._senders.items():
-            is_same_holder = other.snapshot_prefix == grant.snapshot_prefix
-            if is_same_holder and other.volumes[0].spec.name in grant.file_volumes:
-                sender.requests.notify()
-                requests |= dict.fromkeys(_list_names(other), (sender, sender.requests.version))
+            if grant in (databases := self._list_databases(other)):
+                sender.database_id = replica_id if len(databases) == 1 else ""
+                sender.requests += 1
+                sender.wakeups.notify()
+                requests |= dict.fromkeys(_list_names(other), (sender, sender.requests))
 
         async def wait_until_served() -> None:
             while any(sender.served_request < request for sender, request in requests.values()):
@@ -409,7 +451,7 @@ class StandingRounds:
             for volume in grant.volumes
         )
 
-    async def _send_round(self, grant: StandingGrant) -> float:
+    async def _send_round(self, grant: StandingGrant, database_id: str) -> float:
         """Send a snapshot; return the time from the start of this round to that of the next."""
         began_s = self._clock.monotonic_s()
         if (address := self._find_address(grant.transfer.target_node_id)) is None:
@@ -427,13 +469,16 @@ class StandingRounds:
             if not all(parent_ids):
                 raise FailedPrecondition("the nodes have no snapshot in common")
             snapshot_id = f"{grant.snapshot_prefix}{_MARK}{self._random_bytes(8).hex()}"
+            replica_id = _find_replica_id(grant.volumes, on_holder)
+            if database_id:
+                snapshot_id += make_round_mark(database_id, replica_id)
             taken = await self._execute(
                 ReplicaCommand(ReplicaAction.SNAPSHOT, grant.volumes, snapshot_id)
             )
             if not self._continues_leader_round(grant):
                 raise FailedPrecondition("the volume's data was replaced")
             taken_s = self._clock.monotonic_s()
-            await self._send_files(grant)
+            await self._send_files(grant, replica_id)
             files_s = self._clock.monotonic_s() - taken_s
             await stream.write_message(snapshot_id.encode())
             for volume, parent_id in zip(grant.volumes, parent_ids, strict=True):

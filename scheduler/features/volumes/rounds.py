@@ -4,6 +4,7 @@ The node of a continuously replicated group sends its changes itself. A periodic
 checks the replica, and sends a snapshot if the node has fallen behind.
 
 Between taking a database's snapshot and sending it, a round runs those of the project's files.
+Files that need a periodic snapshot ask for such a round instead of going alone.
 """
 
 from __future__ import annotations
@@ -15,10 +16,15 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
+from dray.cluster.round_marks import make_round_mark
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, Unavailable
 from dray.names import NodeId
 from dray.scheduler.features.volumes.connection import NodePair
-from dray.scheduler.features.volumes.core.file_order import list_awaited_files, may_send_files
+from dray.scheduler.features.volumes.core.file_order import (
+    list_awaited_files,
+    list_databases,
+    may_send_files,
+)
 from dray.scheduler.features.volumes.core.health import GroupHealth, HolderHealth
 from dray.scheduler.features.volumes.core.releases import get_undo_snapshot_id, list_obsolete
 from dray.scheduler.features.volumes.core.snapshots import (
@@ -43,6 +49,7 @@ SHUTDOWN_INTERVAL_S: Final = 1.0
 SHUTDOWN_FAILURES_MAX: Final = 3  # fewer than it takes to replace a holder
 FILES_POLL_INTERVAL_S: Final = 0.05
 FILES_RECHECK_INTERVAL_S: Final = 5.0
+DATABASE_WAIT_MAX_S: Final = 3.0  # then files go alone; `volume_loss` leaves 5 s for a round
 
 
 def find_due_time(view: ReplicationView, group: VolumeGroup, holder: HolderHealth) -> float:
@@ -54,6 +61,8 @@ def find_due_time(view: ReplicationView, group: VolumeGroup, holder: HolderHealt
     is_shutting_down = _is_shutting_down(view, group)
     if holder.taken_at_s is None and not is_shutting_down and _are_services_starting(view, group):
         return math.inf  # a first copy would slow down the start that clients are waiting for
+    if holder.has_waiting_files and not holder.failures:
+        return 0.0
     if not is_shutting_down or holder.failures >= SHUTDOWN_FAILURES_MAX:
         return holder.due_at_s
     if holder.taken_at_s is None:
@@ -90,11 +99,16 @@ async def run_round(
     *,
     is_periodic: bool = False,
     only_if_changed: bool = False,
+    database_id: str = "",
 ) -> str:
     """Bring a holder up to date, record the result in `health`, and return the snapshot's id.
 
     A periodic round may instead accept a recent replica that lacks the last changes. With
-    `only_if_changed`, it may accept one that lacks nothing.
+    `only_if_changed`, it may accept one that lacks nothing. A periodic round that leaves its
+    files to a database's round returns "".
+
+    Args:
+        database_id: The holder's replica of the database whose round sends these files.
 
     Raises:
         DrayError: It failed; the holder still has the replica that it had.
@@ -102,23 +116,43 @@ async def run_round(
     state = health.holders.setdefault(holder_id, HolderHealth())
     began_s = term.clock.monotonic_s()
     may_skip = (is_periodic or only_if_changed) and group.is_continuous and not state.failures
-    may_skip = may_skip and not _is_shutting_down(term.view(), group)
+    may_skip = may_skip and not state.has_waiting_files
+    may_wait = is_periodic and state.is_synced and not state.awaits_database
+    if (may_skip or may_wait) and _is_shutting_down(term.view(), group):
+        may_skip = may_wait = False
+    if may_wait and not may_skip and _ask_databases(term, group, holder_id, state):
+        return ""
     pair = None
     try:
         async with term.connect_pair(group, holder_id) as pair:
-            current = _Round(term, group, holder_id, health, pair)
-            snapshot_id = await current.run(on_bytes, may_skip=may_skip, may_lag=is_periodic)
+            current = _Round(term, group, holder_id, health, pair, database_id)
+            snapshot_id = await current.run(
+                on_bytes, may_skip=may_skip, may_lag=is_periodic, may_wait=may_wait
+            )
     except DrayError as error:
         state.is_synced, state.error = False, str(error)
         state.failures += 1
         state.holder_failures += pair is not None and pair.holder.has_refused
         state.due_at_s = term.clock.monotonic_s() + choose_retry_delay_s(state, group.interval_s)
         raise
+    if not snapshot_id:
+        return ""
     taken_at_s = began_s - current.accepted_age_s
     health.holders[holder_id] = HolderHealth(
         taken_at_s, is_synced=True, error=current.warning, due_at_s=taken_at_s + group.interval_s
     )
+    health.holders[holder_id].has_waiting_files = state.has_waiting_files
     return snapshot_id
+
+
+def _ask_databases(term: Term, files: VolumeGroup, holder_id: NodeId, state: HolderHealth) -> bool:
+    """Make the rounds of the files' databases due; return whether the files wait for them."""
+    for database in list_databases(files, term.list_groups(term.view().snapshot)):
+        other = term.health_of(database).holders.get(holder_id)
+        if other and other.is_synced and holder_id in database.holders and not database.is_held:
+            other.has_waiting_files = state.awaits_database = True
+            state.due_at_s = term.clock.monotonic_s() + DATABASE_WAIT_MAX_S
+    return state.awaits_database
 
 
 class _Round:
@@ -136,6 +170,7 @@ class _Round:
         holder_id: NodeId,
         health: GroupHealth,
         pair: NodePair,
+        database_id: str,
     ) -> None:
         self.warning = ""
         self.accepted_age_s = 0.0
@@ -143,11 +178,14 @@ class _Round:
         self._group = group
         self._holder_id = holder_id
         self._health = health
+        self._database_id = database_id
         self._pair = pair
         self._source = pair.source
         self._holder = pair.holder
 
-    async def run(self, on_bytes: Callable[[int], None], *, may_skip: bool, may_lag: bool) -> str:
+    async def run(
+        self, on_bytes: Callable[[int], None], *, may_skip: bool, may_lag: bool, may_wait: bool
+    ) -> str:
         """Prune both nodes, take the snapshot, and send it."""
         volumes, state = self._group.replicated, self._health.holders[self._holder_id]
         inspect = ReplicaCommand(ReplicaAction.INSPECT, tuple(item.for_node for item in volumes))
@@ -181,17 +219,20 @@ class _Round:
         if replica and is_recent and await self._accept_replica(compare, on_source):
             self._note_warning(on_source)
             return replica.snapshot_id
-        snapshot_id = name_snapshot(
-            self._holder_id,
-            self._term.environment.random_bytes(8).hex(),
-            is_final=_is_shutting_down(self._term.view(), self._group),
-        )
+        if may_wait and _ask_databases(self._term, self._group, self._holder_id, state):
+            return ""
+        unique, replica_id = self._term.environment.random_bytes(8).hex(), ""
+        if replica:
+            replica_id = replica.snapshot_id
+            unique += make_round_mark(self._database_id, replica_id) if self._database_id else ""
+        is_final = _is_shutting_down(self._term.view(), self._group)
+        snapshot_id = name_snapshot(self._holder_id, unique, is_final=is_final)
         report = await self._source.execute(
             replace(inspect, action=ReplicaAction.SNAPSHOT, snapshot_id=snapshot_id)
         )
         self._note_warning(report)
         try:
-            await self._send_files(state)
+            await self._send_files(state, replica_id)
         finally:
             state.awaited_files = ""
         # The holder's parent may be damaged. If it is merely full, the difference may still fit.
@@ -216,7 +257,7 @@ class _Round:
         needed_id = get_undo_snapshot_id(snapshot, pin.project)
         return list_obsolete(find_in_report(report, pin.volume), needed_id)
 
-    async def _send_files(self, state: HolderHealth) -> None:
+    async def _send_files(self, state: HolderHealth, replica_id: str) -> None:
         """Wait until the holder has all files that the group's snapshot may refer to.
 
         It does not wait for their first copy, which may take hours or never fit.
@@ -234,7 +275,7 @@ class _Round:
             report = await self._holder.execute(ReplicaCommand(ReplicaAction.INSPECT, volumes))
             if find_replica(files.replicated, report, with_origin=True) is None:
                 done.add(files.key)
-        state.waits_since_s = term.clock.monotonic_s()
+        state.waits_since_s, state.has_waiting_files = term.clock.monotonic_s(), False
         while remaining := list_remaining():
             state.awaited_files = remaining[0].display_name
             lock = term.lock_round(remaining[0], holder_id)
@@ -246,22 +287,30 @@ class _Round:
             try:
                 is_unchanged = list_remaining()[:1] == remaining[:1]
                 if is_unchanged and may_send_files(remaining[0]):
-                    await self._run_files_round(remaining[0])
+                    await self._run_files_round(remaining[0], replica_id)
                     done.add(remaining[0].key)
                     continue
             finally:
                 lock.release()
             await term.clock.sleep(FILES_POLL_INTERVAL_S)
 
-    async def _run_files_round(self, files: VolumeGroup) -> None:
+    async def _run_files_round(self, files: VolumeGroup, replica_id: str) -> None:
         term, health = self._term, self._term.health_of(files)
         state = health.holders.get(self._holder_id, HolderHealth())
         waits = f"it waits for {files.display_name}, whose files it may refer to"
         if state.holder_failures and term.clock.monotonic_s() < state.due_at_s:
             raise Unavailable(f"{waits}: {state.error}")
+        # Another database may arrive in between, and need these files.
+        is_only = len(list_databases(files, term.list_groups(term.view().snapshot))) == 1
         try:
             await run_round(
-                term, files, self._holder_id, health, lambda _: None, only_if_changed=True
+                term,
+                files,
+                self._holder_id,
+                health,
+                lambda _: None,
+                only_if_changed=True,
+                database_id=replica_id if is_only else "",
             )
         except DrayError as error:
             raise Unavailable(f"{waits}: {error}") from error

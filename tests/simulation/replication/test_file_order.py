@@ -1,4 +1,4 @@
-"""A holder never has a database's snapshot that is newer than its replica of the uploads."""
+"""A holder has a database and its uploads from one round, or else the newer uploads."""
 
 from __future__ import annotations
 
@@ -7,13 +7,15 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cluster.replication import ReplicaAction
+from dray.cluster.replication import ReplicaAction, ReplicaCommand
 from dray.errors import Unavailable
 from dray.model import VolumeSpec
 from dray.scheduler.features.volumes.attempt import Attempt
 from dray.scheduler.features.volumes.connection import NodePair
 from dray.scheduler.features.volumes.core import file_order, health
 from dray.scheduler.features.volumes.core.operations import Step
+from dray.scheduler.features.volumes.core.snapshots import find_replica
+from dray.scheduler.features.volumes.steps.replicas import Failover
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.simulation.replication.operation_scenarios import AppliedWorld
@@ -24,13 +26,15 @@ from tests.support.builders import PROJECT
 DATABASE, UPLOADS = "shop_data", "shop_uploads"
 
 
-async def start_with_uploads(world):
+async def start_with_uploads(world, **options):
     """Start a database whose every write also goes to a volume of another group."""
     world.use_defaults()
     world.transfer_s = 0.05
     await world.start()
     source, record = world.checker.home, world.read_snapshot().projects[PROJECT]
+    every = {key: {"replication_interval_s": value} for key, value in options.items()}
     volumes = (*record.spec.volumes, VolumeSpec("uploads", UPLOADS, copies=2))
+    volumes = tuple(replace(volume, **every.get(volume.key, {})) for volume in volumes)
     pin = world.checker.pins[DATABASE]
     pin = replace(pin, volume=UPLOADS, replication=replace(pin.replication, leases=()))
     uploads = source.pool.volumes[UPLOADS] = Volume()
@@ -108,6 +112,69 @@ def test_the_files_are_never_older_than_the_database(monkeypatch, route, fails):
         await watch_order(holder, 60.0)
         lag_s = world.loop.time() - find_last_write_s(holder, DATABASE)
         assert lag_s < (17.0 if route == "relayed" else 5.0)
+
+    assert run_story(1, story, AppliedWorld).checker.violations == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("every", [{}, {"data": 60.0}, {"data": 60.0, "uploads": 20.0}], ids=str)
+@pytest.mark.parametrize("route", ["direct", "relayed", "without a leader"])
+def test_a_failover_would_find_the_files_of_the_databases_round(route, every):
+    """Newer files may lack what old rows refer to. This holds between the two transfers too."""
+
+    async def story(world):
+        await start_with_uploads(world, **every)
+        source, holder, term = world.checker.home, world.other, world.leaders[-1].parts.term
+        database, files = term.list_groups(term.view().snapshot)
+        if route == "relayed":
+            source.peer.rounds._find_address = lambda _: None
+        elif route == "without a leader":
+            world.stop_leader(world.leaders[-1])
+
+        def find_last_write(group, database_ids=()):
+            [volume] = group.volumes
+            report = holder.pool.execute(ReplicaCommand(ReplicaAction.INSPECT, (volume.for_node,)))
+            report = file_order.drop_incomplete_round(group, report, database_ids)
+            chosen = find_replica(group.volumes, report).snapshot_id
+            return chosen, holder.pool.snapshots[volume.pin.volume][chosen].writes[-1][1]
+
+        await asyncio.sleep(40.0)
+        for _ in range(2_000):
+            await asyncio.sleep(0.04)
+            database_id, written_s = find_last_write(database)
+            assert 0 <= find_last_write(files, [database_id])[1] - written_s < 1.0
+            assert world.loop.time() - written_s < 1.6 * files.interval_s
+
+    assert run_story(1, story, AppliedWorld).checker.violations == []
+
+
+def test_a_power_cut_between_the_two_transfers_discards_the_incomplete_round(monkeypatch):
+    """The files choose the same round before the database has failed over, and afterwards."""
+
+    async def story(world):
+        await start_with_uploads(world)
+        source, holder, term = world.checker.home, world.other, world.leaders[-1].parts.term
+        execute, failover = source.peer.rounds._execute, Failover(term, None)
+
+        async def lose_power(command, stream=None):
+            if command.action is ReplicaAction.SEND and command.volumes[0].spec.name == DATABASE:
+                world.loop.call_soon(source.power_off)
+                await asyncio.Event().wait()
+            return await execute(command, stream)
+
+        async def check_files():
+            files = term.list_groups(term.view().snapshot)[1]
+            chosen = (await failover.preview(files, None)).snapshot.snapshot_id
+            assert 0 <= holder.pool.snapshots[UPLOADS][chosen].writes[-1][1] - written_s < 1.0
+
+        monkeypatch.setattr(source.peer.rounds, "_execute", lose_power)
+        await world.wait_for(lambda: "not lost" * (not term.view().is_lost(source.node_id)), 60.0)
+        written_s = find_last_write_s(holder, DATABASE)
+        assert find_last_write_s(holder, UPLOADS) > written_s + 1.0
+        await check_files()
+        await world.wait_for(lambda: "no failover" * (world.checker.home is source), 90.0)
+        await asyncio.sleep(1.0)
+        await check_files()
 
     assert run_story(1, story, AppliedWorld).checker.violations == []
 

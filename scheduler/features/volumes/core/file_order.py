@@ -2,18 +2,24 @@
 
 Volumes that one service mounts form a group, which has one instant. Across a project's groups, the
 files are snapshotted after the database, reach the holder before it, and fail over after it.
+Nor may the files be newer, or old rows would refer to deleted files. So they are sent in the
+database's rounds, and fail over to the last round that is complete.
 """
 
 from __future__ import annotations
 
 import enum
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
 
+from dray.cluster.replication import ReplicaReport
+from dray.cluster.round_marks import make_round_mark
 from dray.data.databases import is_store
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.operations import Kind, Step
 from dray.scheduler.features.volumes.core.promotion import is_copy_lost
+from dray.scheduler.features.volumes.core.snapshots import find_replica
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 
@@ -28,6 +34,12 @@ def list_file_groups(database: VolumeGroup, groups: Iterable[VolumeGroup]) -> li
     """Return the groups of the same project and node that must be as new as this one."""
     neighbours = _list_neighbours(database, groups)
     return [other for other in neighbours if _refers_to(database, other, neighbours)]
+
+
+def list_databases(files: VolumeGroup, groups: Iterable[VolumeGroup]) -> list[VolumeGroup]:
+    """Return the groups of the same project and node in whose rounds these files are sent."""
+    neighbours = _list_neighbours(files, groups)
+    return [other for other in neighbours if _refers_to(other, files, neighbours)]
 
 
 def list_awaited_files(
@@ -65,9 +77,42 @@ def find_awaited_database(
     would_start_empty = math.isinf(files.loss_max_s)  # a replica is better than that
     if would_start_empty or not view.is_lost(files.node_id):
         return None
-    neighbours = _list_neighbours(files, groups)
-    failing_over = (other for other in neighbours if other.loss_max_s and other.running_services)
-    return next((other for other in failing_over if _refers_to(other, files, neighbours)), None)
+    databases = list_databases(files, groups)
+    return next((other for other in databases if other.loss_max_s and other.running_services), None)
+
+
+def list_failed_over(lost: VolumeGroup, groups: Iterable[VolumeGroup]) -> list[VolumeGroup]:
+    """Return the project's groups whose last promotion has taken them from a lost group's node."""
+    return [
+        other
+        for other in groups
+        if other.key.project == lost.key.project and other.node_id != lost.node_id
+        for promotion in other.volumes[0].state.promotions[-1:]
+        if any(
+            (copy.node_id, copy.generation) == (lost.node_id, promotion.generation)
+            for copy in other.volumes[0].pin.stale_copies
+        )
+    ]
+
+
+def drop_incomplete_round(
+    files: VolumeGroup, report: ReplicaReport, database_ids: Collection[str]
+) -> ReplicaReport:
+    """Return a holder's report without files that have arrived ahead of their database.
+
+    Args:
+        database_ids: The snapshots from which the project's other groups start, or would.
+    """
+    if (newest := find_replica(files.volumes, report)) is None:
+        return report
+    volumes = (
+        replace(v, snapshots=tuple(s for s in v.snapshots if s.snapshot_id != newest.snapshot_id))
+        for v in report.volumes
+    )
+    earlier = replace(report, volumes=tuple(volumes))
+    previous = find_replica(files.volumes, earlier)
+    marks = (make_round_mark(item, previous.snapshot_id) for item in database_ids if previous)
+    return earlier if any(mark in newest.snapshot_id for mark in marks) else report
 
 
 def _list_neighbours(group: VolumeGroup, groups: Iterable[VolumeGroup]) -> list[VolumeGroup]:

@@ -66,6 +66,8 @@ class HolderHealth:
         due_at_s: When the next one starts.
         awaited_files: The volume that the running round waits for; empty: none.
         waits_since_s: When that wait began.
+        awaits_database: Its files have asked for a database's round, which has not sent them yet.
+        has_waiting_files: Files have asked for a round of this group.
     """
 
     taken_at_s: float | None = None
@@ -76,6 +78,8 @@ class HolderHealth:
     due_at_s: float = 0.0
     awaited_files: str = ""
     waits_since_s: float = 0.0
+    awaits_database: bool = False
+    has_waiting_files: bool = False
 
 
 @dataclass(slots=True)

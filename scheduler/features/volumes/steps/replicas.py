@@ -19,8 +19,7 @@ from dray.cluster.replication import (
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.names import NodeId
 from dray.scheduler.features.volumes.attempt import Attempt
-from dray.scheduler.features.volumes.core import delays, leases, promotion
-from dray.scheduler.features.volumes.core.file_order import find_awaited_database
+from dray.scheduler.features.volumes.core import delays, file_order, leases, promotion
 from dray.scheduler.features.volumes.core.handovers import is_handover_due
 from dray.scheduler.features.volumes.core.health import HolderHealth, explain_unprepared
 from dray.scheduler.features.volumes.core.intents import choose_destination
@@ -277,7 +276,8 @@ class Failover:
         if silence_s := delays.find_default_silence_s(view, group):
             reports = await self._lease_sync.ask_witnesses(group, revoke=False)
             _measure_stop(view, group, leases.assume_revoked(reports, silence_s), silence_s)
-        if database := find_awaited_database(view, group, self._term.list_groups(view.snapshot)):
+        groups = self._term.list_groups(view.snapshot)
+        if database := file_order.find_awaited_database(view, group, groups):
             raise Unavailable(
                 f"it waits for the failover of {database.display_name}, whose data may refer to "
                 "its files"
@@ -322,21 +322,46 @@ class Failover:
         *,
         is_manual: bool,
     ) -> Takeover:
-        """Just after a move, the only replica may be the moved snapshot, on the drained node."""
+        """Prefer the node and the round from which the rest of the project starts."""
         reports = await inspect_replicas(self._term, group, node_ids)
-        proven_s = None if isinstance(stopped_s, str) else stopped_s
-        takeover = promotion.choose_takeover(
-            self._term.view(),
-            group,
-            node_ids,
-            reports,
-            proven_s,
-            with_origin=True,
-            with_drained=not is_manual,
-        )
+        database_ids = await self._list_database_ids(group, list(reports))
+        view, proven_s = self._term.view(), None if isinstance(stopped_s, str) else stopped_s
+
+        def choose(among: Mapping[NodeId, ReplicaReport]) -> Takeover | str:
+            # Just after a move, the only replica may be the moved snapshot, on the drained node.
+            return promotion.choose_takeover(
+                view, group, node_ids, among, proven_s, with_origin=True, with_drained=not is_manual
+            )
+
+        whole = {
+            node_id: file_order.drop_incomplete_round(group, report, database_ids)
+            for node_id, report in reports.items()
+        }
+        gone = file_order.list_failed_over(group, self._term.list_groups(view.snapshot))
+        beside = {other.node_id: whole[other.node_id] for other in gone if other.node_id in whole}
+        for takeover in map(choose, (beside, whole)):
+            if not isinstance(takeover, str) and (
+                is_manual or not promotion.explain_excess_loss(view, group, takeover)
+            ):
+                return takeover
+        takeover = choose(reports)
         if isinstance(takeover, str):
             raise NotFound(f"no replica of {group.display_name} can be used: {takeover}")
         return takeover
+
+    async def _list_database_ids(self, files: VolumeGroup, node_ids: Sequence[NodeId]) -> list[str]:
+        """Return the snapshots from which a group's databases have started, or would start."""
+        view = self._term.view()
+        groups = self._term.list_groups(view.snapshot)
+        if not view.is_lost(files.node_id):  # its databases keep their current copies
+            return []
+        gone = file_order.list_failed_over(files, groups)
+        ids = [other.volumes[0].state.promotions[-1].snapshot_id for other in gone]
+        for database in file_order.list_databases(files, groups):
+            reports = await inspect_replicas(self._term, database, node_ids)
+            replicas = (find_replica(database.volumes, report) for report in reports.values())
+            ids += (replica.snapshot_id for replica in replicas if replica)
+        return ids
 
     async def _stop_writers(self, group: VolumeGroup, *, is_dry_run: bool) -> float | str:
         """Revoke a group's leases; return for how long nothing has written, or why something may.
