@@ -59,7 +59,13 @@ def _is_serving(state: ClusterState, assigned: AssignedTask) -> bool | None:
         return False if report.awaits_ports else None  # it gets requests if no other task is ready
     is_healthy = report.health not in (Health.STARTING, Health.UNHEALTHY)
     is_stable = not is_looping(observed.wall_clock.with_dates(report), state.now_unix_s)
-    return report.is_asleep or (is_running and is_healthy and is_stable)
+    if report.is_asleep or (is_running and is_healthy and is_stable):
+        return True
+    is_listening = report.ports is not None and report.ports.is_server
+    is_back = report.health is Health.HEALTHY or (
+        is_listening and report.health is not Health.UNHEALTHY
+    )
+    return None if is_running and is_back else False  # after crashes, it may crash again
 
 
 def has_served(state: ClusterState, key: ServiceKey) -> bool:

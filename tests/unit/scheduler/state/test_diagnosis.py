@@ -678,6 +678,22 @@ def test_status_reports_a_volume_that_started_empty_while_its_data_remains(
     assert ("dray volume rm" in text) == (is_reported and kind is MountKind.VOLUME)
 
 
+@pytest.mark.parametrize(
+    ("signs", "is_down"),
+    [
+        ({}, True),
+        ({"health": Health.HEALTHY}, False),
+        ({"ports": TaskPorts((80,), is_server=True)}, False),
+        ({"ports": TaskPorts((80,), is_server=True), "health": Health.STARTING}, False),
+    ],
+)
+def test_a_server_that_is_back_from_a_crash_loop_is_not_down(signs, is_down):
+    """The loop stays a problem until it has outlived its crashed runs."""
+    report = replace(RESTARTED, short_runs_s=(40.0,) * 3, started_unix_s=NOW_S - 30, **signs)
+    [problem] = run_diagnosis(build_state(report, spec=PUBLISHED)).problems
+    assert (bool(problem.down_sites), bool(problem.affected_sites)) == (is_down, not is_down)
+
+
 def test_a_crash_after_a_completed_update_names_the_deployment_and_the_way_back():
     """Its container serves again, so it counts as running."""
     state = build_state(
