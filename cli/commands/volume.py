@@ -68,6 +68,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     move = actions.add_parser("move", help="move data to another node, with its services")
     move.add_argument("volume", metavar="PROJECT[/VOLUME]")
     move.add_argument("target", metavar="NODE", help="node to move it to")
+    move.add_argument(
+        "--dismiss", action="store_true", help="then stop reporting the project's lost writes"
+    )
     fork = actions.add_parser("fork", help="copy a replicated volume at once, while it is in use")
     fork.add_argument("volume", metavar=_VOLUME_METAVAR)
     fork.add_argument(
@@ -467,7 +470,11 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
         if await is_project(client, args.volume):
             if args.nodes:
                 raise UsageError("--node needs PROJECT/VOLUME: it chooses a copy of one volume")
-            return await move_project(client, context, args.volume, args.target)
+            return await move_project(
+                client, context, args.volume, args.target, dismisses=args.dismiss
+            )
+        if args.dismiss:
+            raise UsageError(f"--dismiss needs a project, and there is none named {args.volume}")
         replicated = await find_replicated_volume(client, args.volume)
         if replicated and not replicated.is_plain:
             status = await move_replicated_volume(client, context, replicated, args.target)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+
 from dray.cli.base.connection import print_warnings
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
@@ -12,7 +14,7 @@ from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
 from dray.cli.workflows.storage.inventory import fetch_inventory, fetch_replicated_volumes
 from dray.cli.workflows.storage.replicas import move_group, wait_for_services
 from dray.client import Client
-from dray.errors import DrayError, FailedPrecondition
+from dray.errors import DrayError, FailedPrecondition, NotFound
 
 
 async def is_project(client: Client, name: str) -> bool:
@@ -37,8 +39,14 @@ def _ties_service(copy: NodeVolume) -> bool:
     return copy.replication is not None or (is_pinned and bool(volume.mounted_by))
 
 
-async def move_project(client: Client, context: Context, project: str, node: str) -> ExitCode:
-    """Move all data of a project to a node. One failure stops no other move."""
+async def move_project(
+    client: Client, context: Context, project: str, node: str, *, dismisses: bool
+) -> ExitCode:
+    """Move all data of a project to a node. One failure stops no other move.
+
+    Args:
+        dismisses: If all has moved, its lost writes are no longer reported.
+    """
     node = await _find_node_name(client, node)
     away = await _list_data_elsewhere(client, project, node)
     names = [(project, copy.volume.name) for copy in away]
@@ -63,6 +71,11 @@ async def move_project(client: Client, context: Context, project: str, node: str
     if has_failed:
         return ExitCode.REFUSED
     print(f"all data of {project} is on {node}", file=context.out)
+    if dismisses:
+        with contextlib.suppress(NotFound):  # none are reported
+            await client.dismiss_lost_writes(project, "")
+            kept = f"`dray volume ls -p {project}` lists the volumes that keep them"
+            print(f"its lost writes are no longer reported; {kept}", file=context.out)
     return status
 
 

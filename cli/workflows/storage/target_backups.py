@@ -182,6 +182,9 @@ async def _restore(
                 context.warn(f"warning: not restored: {left}; do not start their services yet")
             raise
     print_warnings(context, reply.header)
+    services = (await client.list_services(into_project)).services
+    if any(service.record.spec.is_stopped for service in services):
+        context.warn(f"note: `dray start -p {into_project}` starts its stopped services")
 
 
 async def _list_backed_up(client: Client, project: str, target: str) -> list[str]:

@@ -8,8 +8,9 @@ from dataclasses import replace
 from dray.cluster.problem_kinds import ProblemKind
 from dray.model import Availability, LocalDirectory, NodeCondition, NodeRecord, VolumeSpec
 from dray.names import NodeId
+from dray.scheduler.features.volumes.core.lost_writes import find_return_problems
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
-from dray.scheduler.state.core.symptoms import ProblemKey, Symptom, suggest
+from dray.scheduler.state.core.symptoms import Symptom, suggest
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import DirectoryAction, DirectoryCommand, HostPathReport, NextAction, Problem
@@ -44,9 +45,10 @@ def is_path_kept_live(nodes: NodeObservations, pin: VolumePin) -> bool:
 def list_host_path_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[Symptom]:
     """Yield the paths that do not show their volume's current data, or have another problem.
 
-    A project's retired paths on one node count as one problem, which one command ends.
+    A project's retired paths on one node count as one problem, which one command ends. After a
+    failover, that is the problem of the lost writes.
     """
-    first_keys: dict[tuple[str, NodeId], ProblemKey] = {}
+    first_keys = find_return_problems(snapshot)
     for node_id, report, pin in _list_reports(snapshot, nodes):
         if pin is None or (node := snapshot.nodes.get(node_id)) is None:
             continue
@@ -60,14 +62,12 @@ def list_host_path_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iter
             continue
         subject, message = f"{pin.project}/{report.key}", f"{report.path} on {node.name} {text}"
         state = "is retired" if report.is_retired else "differs from the volume"
-        headline, topic = (
-            f"volume {subject}: its path on {node.name} {state}",
-            f"host path on {node.name}",
-        )
+        headline = f"volume {subject}: its path on {node.name} {state}"
+        topic = f"host path on {node.name}"
         step, first = f"dray volume ls -p {pin.project}", None
         actions: tuple[NextAction, ...] = ()
         if pin.node_id != node_id:
-            first = first_keys.setdefault((pin.project, node_id), (topic, subject))
+            first = first_keys.setdefault((pin.project, node.name), (topic, subject))
             actions = _list_return_actions(pin.project, node)
             step = actions[0].command
         problem = Problem(ProblemKind.VOLUME, subject, pin.project, "", "", message, step)

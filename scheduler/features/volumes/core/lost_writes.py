@@ -10,6 +10,7 @@ from typing import Final
 
 from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import NotFound
+from dray.model import Availability
 from dray.names import check_project_name
 from dray.scheduler.access.core.policy.enforcement import check_tenant_volume
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
@@ -17,7 +18,7 @@ from dray.scheduler.features.volumes.core.backups.volumes import find_policy_vol
 from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.features.volumes.core.snapshots import name_diverged_suffix
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
-from dray.scheduler.state.core.symptoms import Symptom, suggest
+from dray.scheduler.state.core.symptoms import ProblemKey, Symptom, suggest
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import LostWrites
@@ -77,22 +78,47 @@ def list_loss_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
         if pin.replication and not pin.is_removed
         for loss in pin.replication.lost_writes
     ]
+    homes = _list_left_servers(snapshot) if losses else set()
     earlier_by_project: dict[str, list[tuple[LostWrites, Symptom]]] = {}
     for pin, loss in sorted(losses, key=lambda item: (item[0].project, item[0].volume)):
         earlier = earlier_by_project.setdefault(pin.project, [])
         first = next((item.key for other, item in earlier if _is_same_failover(loss, other)), None)
         redo = _list_completed_during(snapshot, pin.project, loss)
-        problem = _describe_loss(pin.project, volume_display_name(snapshot, pin), loss, redo)
-        topic, nodes = (
-            f"lost writes {loss.generation}",
-            () if loss.kept_volume or loss.has_node_left else (loss.node_name,),
-        )
+        name, is_home = volume_display_name(snapshot, pin), (pin.project, loss.node_name) in homes
+        problem = _describe_loss(pin.project, name, loss, redo, should_return=is_home)
+        topic = f"lost writes {loss.generation}"
+        nodes = () if loss.kept_volume or loss.has_node_left else (loss.node_name,)
         advice = problem.actions[0] if nodes else None
         symptom = Symptom(
             topic, 0.0, problem, needed_nodes=nodes, node_advice=advice, shown_below=first
         )
         earlier.append((loss, symptom))
         yield symptom
+
+
+def _list_left_servers(snapshot: Snapshot) -> set[tuple[str, str]]:
+    """Return the projects whose data has left the directories of an active node, with its name."""
+    return {
+        (pin.project, node.name)
+        for pin in snapshot.volume_pins.values()
+        if pin.left_node_id and not pin.is_removed
+        if (node := snapshot.nodes.get(pin.left_node_id))
+        and node.availability is Availability.ACTIVE
+    }
+
+
+def find_return_problems(snapshot: Snapshot) -> dict[tuple[str, str], ProblemKey]:
+    """Return the losses whose command also brings a project back, by project and node name."""
+    homes, keys = _list_left_servers(snapshot), {}
+    for symptom in list_loss_symptoms(snapshot) if homes else ():
+        for project, node in homes if symptom.shown_below is None else ():
+            if symptom.problem.actions[1].command == _format_return(project, node):
+                keys[project, node] = symptom.key
+    return keys
+
+
+def _format_return(project: str, node: str) -> str:
+    return f"dray volume move {project} {node} --dismiss"
 
 
 def _list_completed_during(snapshot: Snapshot, project: str, loss: LostWrites) -> list[str]:
@@ -131,14 +157,23 @@ def _describe_span(loss: LostWrites) -> str:
     )
 
 
-def _describe_loss(project: str, name: str, loss: LostWrites, completed: Sequence[str]) -> Problem:
+def _describe_loss(
+    project: str, name: str, loss: LostWrites, completed: Sequence[str], *, should_return: bool
+) -> Problem:
     writes = f"what was written {_describe_span(loss)}"
     dismiss = suggest(f"dray volume dismiss {project}", "stop reporting this; no data is removed")
+    endings: tuple[NextAction, ...] = (dismiss,)
     if loss.kept_volume:
         kept = f"{project}/{loss.kept_volume}"
         summary = "lost writes in a failover"
         cause = f"{writes} was kept in volume {kept} on {loss.node_name}"
         recover = suggest(f"dray volume cp {kept}:/ ./diverged", "copy the old data")
+        back = suggest(_format_return(project, loss.node_name), "also bring the project back")
+        if should_return:  # its retired paths are a problem until then
+            purpose = "bring the project back, and stop reporting this; no data is removed"
+            endings = (replace(back, purpose=purpose),)
+        else:
+            endings += (back,)
     elif loss.has_node_left:
         summary = "may have lost writes in a failover"
         cause = f"{writes} is only on {loss.node_name}, which has left the cluster"
@@ -159,8 +194,8 @@ def _describe_loss(project: str, name: str, loss: LostWrites, completed: Sequenc
         name,
         project,
         message=f"it {summary}: {cause}",
-        next_step=f"{recover.command or recover.purpose}; then {dismiss.command}",
+        next_step=f"{recover.command or recover.purpose}; then {endings[0].command}",
         headline=f"volume {name} {summary}",
         cause=cause,
-        actions=(recover, dismiss),
+        actions=(recover, *endings),
     )

@@ -45,7 +45,8 @@ from dray.views import MoveVolumeResponse
 def volume_in_use_error(service: ServiceKey) -> FailedPrecondition:
     """Return the error for an operation that would lose data that a service may be writing."""
     name = f"{service.project}/{service.service}"
-    return FailedPrecondition(f"{name} uses the volume", hint=f"`dray stop {name}` first")
+    hint = f"`dray stop {name}` first, or `dray stop -p {service.project}` for the whole project"
+    return FailedPrecondition(f"{name} uses the volume", hint=hint)
 
 
 def move_volume(

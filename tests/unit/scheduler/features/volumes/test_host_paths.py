@@ -15,6 +15,8 @@ from dray.scheduler.features.volumes.core.host_paths import (
     list_host_path_symptoms,
     list_return_notes,
 )
+from dray.scheduler.features.volumes.core.lost_writes import list_loss_symptoms
+from dray.scheduler.store.core.volume_records import LostWrites, VolumeReplication
 from dray.views import GetProtectionResponse, HostPathReport, ProtectionChange
 from tests.support.builders import a_container, a_service
 from tests.unit.scheduler.features.volumes.builders import (
@@ -80,6 +82,16 @@ def test_a_projects_retired_paths_are_one_problem_with_the_command_that_ends_it(
     [note] = list_return_notes(snapshot, snapshot.nodes[N1])
     assert note.endswith("dray volume move shop n1")
     assert not list_return_notes(snapshot, snapshot.nodes[N2])
+
+
+def test_a_failover_with_lost_writes_and_retired_paths_is_one_problem():
+    """One command ends both, once the node has returned."""
+    state = VolumeReplication(lost_writes=(LostWrites(1, "n1", 1.0, 2.0, kept_volume="kept"),))
+    moved = {"node_id": N2, "left_node_id": N1, "replication": state}
+    snapshot, nodes = observe({"is_retired": True, "problem": "is retired"}, moved)
+    [loss], [path] = list_loss_symptoms(snapshot), list_host_path_symptoms(snapshot, nodes)
+    assert (loss.shown_below, path.shown_below) == (None, loss.key)
+    assert loss.problem.actions[-1].command == "dray volume move shop n1 --dismiss"
 
 
 @pytest.mark.parametrize("reports", [(REPORT,), ()])
