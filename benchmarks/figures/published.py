@@ -439,7 +439,7 @@ FLEET: Final = Benchmark(
     5,
     "Each size runs once, with 40 tasks per node, through a deployment and a leader change. Three "
     "managers and five nodes are real; the other nodes and all containers are "
-    "[simulated](../../docs/reference/sizing.md#what-was-real-and-what-was-simulated). "
+    "[simulated](../../docs/reference/requirements.md#what-was-real-and-what-was-simulated). "
     "CPU times vary by a factor of two between runs. One service has 2,000 replicas and the others "
     "have 20, so a node among 50 runs one service, and a node among 500 many.",
     (

@@ -14,6 +14,8 @@ FENCE: Final = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```", re.MULTILINE | re.DOTAL
 LINK: Final = re.compile(r"\[[^\]]*\]\((?!https?:|mailto:)([^)\s#]*)(?:#([^)\s]*))?\)")
 VERB: Final = re.compile(r"\./dev\.sh +(?:[A-Z_]+=\S+ +)*([a-z]+)")
 FILE: Final = re.compile(r"`((?!/)[\w./-]+\.(?:md|proto|py|sh|toml))`")
+PAGE: Final = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
+PAGES_MAX: Final = 50
 SHELLS: Final = ("sh", "bash", "console")
 
 
@@ -84,6 +86,25 @@ def test_links_resolve() -> None:
     assert not found, tree.report(found)
 
 
+def test_pages_that_messages_and_examples_name_exist() -> None:
+    """Messages, comments and example projects name a page of the manual by its path."""
+    found = []
+    for path in tree.files():
+        if path.suffix not in (".py", ".proto", ".yaml", ".yml", ".sh", ".service"):
+            continue
+        text = path.read_text()
+        for match in PAGE.finditer(text):
+            page = tree.TOP / match[1]
+            if not page.exists() or (match[2] and match[2] not in anchors(page)):
+                found.append(tree.shown(path, line_of(text, match.start()), f"no {match[0]}"))
+    assert not found, tree.report(found)
+
+
+def test_the_manual_stays_short() -> None:
+    """A new subject goes into the page of its task, or replaces a page."""
+    assert len(list((tree.TOP / "docs").rglob("*.md"))) <= PAGES_MAX
+
+
 def test_documented_files_exist() -> None:
     """Every file that a document names by its last steps is there; capitals stand for any name."""
     steps = [path.relative_to(tree.TOP).parts for path in tree.files()]
@@ -100,7 +121,7 @@ def test_documented_files_exist() -> None:
 
 def test_every_guarantee_names_tests_that_exist() -> None:
     """Each promise links to at least one test, which the linked file defines."""
-    page = tree.TOP / "docs/concepts/guarantees.md"
+    page = tree.TOP / "tests/GUARANTEES.md"
     rows = re.findall(r"^\| (?!promise ).*", page.read_text(), re.MULTILINE)
     assert rows
     for row in rows:

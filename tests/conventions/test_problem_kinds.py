@@ -8,7 +8,7 @@ from pathlib import Path
 from dray.cluster.problem_kinds import ProblemKind
 from dray.views import Problem
 
-ALERTS_GUIDE = Path(__file__).parents[2] / "docs/guides/alerts.md"
+ALERTS_GUIDE = Path(__file__).parents[2] / "docs/guides/monitoring.md"
 
 
 def test_the_reference_lists_every_kind():

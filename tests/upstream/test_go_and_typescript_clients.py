@@ -34,7 +34,7 @@ TIMEOUT_S = 120
 
 def build_example(language, directory):
     """Follow the manual in a new directory; return the command that runs the example."""
-    manual = (TOP / "docs/reference/other-languages.md").read_text()
+    manual = (TOP / "docs/reference/client-library.md").read_text()
     script = re.search(rf"## {language}\n.*?```sh\n(.*?)```", manual, re.S | re.I)[1]
     directory.mkdir()
     environment = {**os.environ, "DRAY_SOURCE": str(TOP)}

@@ -17,7 +17,7 @@ READ_COUNTS: Final = "nft list table ip wire | sed -n 's/.*packets \\([0-9]*\\).
 
 
 class Encryption(Story):
-    """The quick start, then docs/guides/encryption.md."""
+    """The quick start, then docs/guides/networks.md."""
 
     def steps(self) -> Mapping[str, Callable[[], None]]:
         """Return all steps by name, in order; one that does not hold raises `LabError`."""

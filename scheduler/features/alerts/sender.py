@@ -25,7 +25,7 @@ async def identify_service(url: str, *, is_heartbeat: bool) -> str:
     """
     service_name, error = await _run_worker(url, None, "Heartbeat" if is_heartbeat else "")
     if error:
-        raise InvalidRequest(error, hint="docs/guides/alerts.md has examples")
+        raise InvalidRequest(error, hint="docs/guides/monitoring.md has examples")
     return service_name
 
 

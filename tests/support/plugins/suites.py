@@ -15,7 +15,7 @@ from typing import Final
 
 import pytest
 
-GUARANTEES: Final = Path(__file__).parents[3] / "docs/concepts/guarantees.md"
+GUARANTEES: Final = Path(__file__).parents[2] / "GUARANTEES.md"
 DAEMON_DIRECTORIES: Final = ("tests/contract/runtime", "tests/integration", "tests/e2e")
 SIMULATION_DIRECTORY: Final = "tests/simulation"
 COMPATIBILITY_DIRECTORY: Final = "tests/compatibility"
@@ -32,8 +32,8 @@ class Suite(enum.StrEnum):
 @functools.cache
 def read_cited_tests() -> frozenset[tuple[Path, str]]:
     """Return the file and the name of each test that the guarantees cite."""
-    links = re.findall(r"\[`(test_\w+)`\]\(\.\./\.\./([^)]+)\)", GUARANTEES.read_text())
-    return frozenset((Path(path), name) for name, path in links)
+    links = re.findall(r"\[`(test_\w+)`\]\(([^)]+)\)", GUARANTEES.read_text())
+    return frozenset((Path("tests", path), name) for name, path in links)
 
 
 def choose_suite(path: Path, name: str, seed: int = 0, *, is_slow: bool = False) -> Suite:

@@ -1,4 +1,4 @@
-"""Draws the pictures of docs/reference/tui.md: `python -m tests.support.tui`."""
+"""Draws the pictures of docs/guides/dashboard.md: `python -m tests.support.tui`."""
 
 from __future__ import annotations
 

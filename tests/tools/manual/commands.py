@@ -35,20 +35,20 @@ _FLAG_GROUP_LINKS: Final = {
 _GUIDE_LINKS: Final = {
     "backup-target": "[Back up and restore data](../guides/backups.md)",
     "bundle": "[Install dray](../guides/install.md)",
-    "cluster ca": "[Rotate the cluster's keys](../guides/rotate-keys.md)",
-    "cluster protect": "[Protect all data](../guides/protection-defaults.md)",
-    "cluster reboot": "[Drain and reboot a node](../guides/node-maintenance.md)",
+    "cluster ca": "[Rotate the cluster's keys](../guides/access.md#rotate-the-clusters-keys)",
+    "cluster protect": "[Protect all data](../guides/replication.md#protect-all-data-without-editing-a-file)",
+    "cluster reboot": "[Drain and reboot a node](../guides/operate-a-cluster.md#maintain-a-node)",
     "deploy-key": "[Give CI access](../guides/deploy-from-ci.md)",
     "init": "[Install dray](../guides/install.md) and "
     "[Use an external etcd](../guides/external-etcd.md)",
     "readdress": "[Add, remove and change nodes](../guides/operate-a-cluster.md)",
     "secrets": "[Use secrets](../guides/secrets.md) and "
-    "[Rotate the cluster's keys](../guides/rotate-keys.md)",
+    "[Rotate the cluster's keys](../guides/access.md#rotate-the-clusters-keys)",
     "secure": "[Use an external etcd](../guides/external-etcd.md#move-to-the-managed-etcd)",
-    "sync": "[Deploy from git](../guides/deploy-from-git.md)",
+    "sync": "[Deploy from git](../guides/deploy-from-ci.md#deploy-from-git)",
 }
 # Epilogs that another page of the reference replaces.
-_EPILOGS: Final = {"ps": "[Task states](task-states.md) explains each state."}
+_EPILOGS: Final = {"ps": "[Task states](../guides/troubleshooting.md#task-states-and-crash-loops) explains each state."}
 
 
 def all_commands() -> str:

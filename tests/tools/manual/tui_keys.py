@@ -1,4 +1,4 @@
-"""The keys of `dray ui`, for docs/reference/tui.md."""
+"""The keys of `dray ui`, for docs/guides/dashboard.md."""
 
 from __future__ import annotations
 

@@ -209,6 +209,6 @@ def test_an_unclassified_field_is_refused_when_it_is_set(monkeypatch):
 
 def test_the_tenant_guide_lists_every_allowance():
     """Admins look them up there."""
-    guide = (Path(__file__).parents[4] / "docs/guides/tenants.md").read_text()
+    guide = (Path(__file__).parents[4] / "docs/guides/access.md").read_text()
     spellings = [*(f"`{item}`" for item in FLAG_ITEMS), *(f"`{item}=" for item in VALUE_ITEMS)]
     assert [text for text in spellings if text not in guide] == []
