@@ -24,12 +24,16 @@ async def is_project(client: Client, name: str) -> bool:
 
 
 async def _list_data_elsewhere(client: Client, project: str, node: str) -> list[NodeVolume]:
-    """Return the current copies of a project's volumes and paths that are on other nodes."""
-    inventory = await fetch_inventory(client, with_records=True)
+    """Return the current copies of a project's volumes and paths that are on other nodes.
+
+    Raises:
+        DrayError: Neither a node nor the cluster's records tell what the node has.
+    """
+    storage = (await fetch_inventory(client)).storage_by_node
+    for name in {item.record.name for item in (await client.list_nodes()).nodes} - storage.keys():
+        storage[name] = await client.list_storage(name, from_records=True)
     replicated, _ = await fetch_replicated_volumes(client, project)
-    copies = list_node_volumes(
-        inventory.storage_by_node, project, with_directories=True, replicated=replicated
-    )
+    copies = list_node_volumes(storage, project, with_directories=True, replicated=replicated)
     return [copy for copy in copies if copy.node != node and _ties_service(copy)]
 
 
@@ -98,8 +102,12 @@ async def _transfer(client: Client, context: Context, copy: NodeVolume, node: st
 
 async def warn_of_split(client: Client, context: Context, project: str, node: str) -> None:
     """Name the data of a project that the move of one volume has left on other nodes."""
-    node = await _find_node_name(client, node)
-    away = await _list_data_elsewhere(client, project, node)
+    try:
+        node = await _find_node_name(client, node)
+        away = await _list_data_elsewhere(client, project, node)
+    except DrayError as error:  # the move itself has succeeded
+        context.warn(f"warning: other data of {project} may be on other nodes: {error.message}")
+        return
     if left := [f"{volume_display_name(copy.volume)} stays on {copy.node}" for copy in away]:
         context.warn(
             f"warning: {', '.join(left)}; "

@@ -254,8 +254,9 @@ async def test_an_up_in_a_retired_directory_sends_only_what_has_changed_since(tm
         assert "added ../shared/dags/new.py" in await up(rig, "server/cms", "../shared:/s")
         assert await rig.read("volume/dags") == {"old.py": "2", "new.py": "3"}
         assert not await asyncio.to_thread((tmp_path / "volume/img").exists)
-        await rig.write({"server/shared/dags/old.py": "4"})
+        await asyncio.to_thread(new.with_name("old.py").chmod, 0o755)  # it looks like an edit
         assert "--overwrite" in await up(rig, "server/cms", "../shared:/s", status=1)
+        assert await rig.read("volume/dags") == {"old.py": "2", "new.py": "3"}
 
 
 async def test_a_renamed_project_does_not_start_on_a_retired_directory(tmp_path, up):

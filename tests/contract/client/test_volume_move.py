@@ -15,6 +15,7 @@ from dray.model import (
     Epoch,
     Mount,
     MountKind,
+    NodeCondition,
     Placement,
     PlacementConstraint,
     Taint,
@@ -69,6 +70,19 @@ async def test_a_bad_target_is_refused_before_the_hint_to_stop_the_service() -> 
         assert "dray stop" not in err
         status, _, err = await run_command(made, "volume", "move", "shop/data", "n3")
         assert (status, "dray stop shop/db" in err) == (1, True)
+
+
+async def test_a_projects_move_does_not_succeed_without_the_data_of_a_silent_node() -> None:
+    """The cluster's records say that it has a volume."""
+    async with database_cluster() as made, made.client() as client:
+        await client.move_volume("shop", "shop_data", "n1")
+        nodes = {
+            k: replace(v, condition=NodeCondition.DOWN) for k, v in made.observed.nodes.items()
+        }
+        made.observed = replace(made.observed, nodes=nodes)
+        made.lead()
+        status, out, err = await run_command(made, "volume", "move", "shop", "n3")
+        assert (status, out, "shop/data stays on n1" in err) == (1, "", True)
 
 
 async def test_a_projects_move_names_what_stays_and_moves_the_rest(monkeypatch) -> None:
