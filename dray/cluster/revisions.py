@@ -44,22 +44,28 @@ def _keep_routes_closed(
     """Return older routes with today's restrictions, wherever they serve a closed URL."""
     routes = list(older)
     for closed in (route for route in newest if route.is_closed):
-        serving = [
-            route
-            for route in older
-            if route.host in (closed.host, f"*.{closed.host.partition('.')[2]}")
-            and route.scheme is closed.scheme
-            and f"{closed.path}/".lower().startswith(f"{route.path}/".lower())
-        ]
-        if not serving:
+        if (route := find_serving_route(older, closed)) is None:
             continue
-        route = max(serving, key=lambda route: (route.host == closed.host, len(route.path)))
         if route.url.lower() == closed.url.lower():
             restricted = replace(route, allow=closed.allow, forward_auth=closed.forward_auth)
             routes[older.index(route)] = restricted
         else:
             routes.append(replace(closed, port=route.port))
     return tuple(routes)
+
+
+def find_serving_route(routes: Iterable[IngressRoute], wanted: IngressRoute) -> IngressRoute | None:
+    """Return the route that gets the requests for another route's URL."""
+    serving = (
+        route
+        for route in routes
+        if route.host in (wanted.host, f"*.{wanted.host.partition('.')[2]}")
+        and route.scheme is wanted.scheme
+        and f"{wanted.path}/".lower().startswith(f"{route.path}/".lower())
+    )
+    return max(
+        serving, key=lambda route: (route.host == wanted.host, len(route.path)), default=None
+    )
 
 
 def list_file_keys(

@@ -61,6 +61,7 @@ RECIPES: Final = {
     "sops-3.13": Recipe(conda_packages={"sops": "go-sops==3.13.1", "age-keygen": "age==1.3.1"}),
     "restic-0.18": Recipe(conda_packages={"restic": "restic==0.18.1", "weed": "seaweedfs==4.18"}),
     "traefik-3.7": Recipe(conda_packages={"traefik": "traefik==3.7.1"}),
+    "oauth2-proxy-7.15": Recipe(conda_packages={"oauth2-proxy": "oauth2-proxy==7.15.1"}),
     "docker-cli-28": Recipe(conda_packages={"docker": "docker-cli==28.3.1"}),
     "etcd-3.5": Recipe(
         "v3.5.37", {"etcd": "go.etcd.io/etcd/server/v3", "etcdutl": "go.etcd.io/etcd/etcdutl/v3"}

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ import pytest
 from dray.clock import SystemClock
 from dray.cluster.ingress import IMAGE
 from dray.daemon.log import get_logger
+from dray.model import ForwardAuth
 from dray.node.features.ingress import proxy as proxy_module
 from dray.node.features.ingress.core.caddy import build_caddy_config
 from tests.integration.node.caddy_routes import (
@@ -30,6 +32,8 @@ from tests.lab import releases, upstream
 from tests.lab.ports import free_port
 from tests.support.fakes.dns_upstream import Manner, an_upstream
 from tests.support.servers.caddy import (
+    SESSION,
+    AuthService,
     Replica,
     is_listening,
     listen_on_loopback,
@@ -100,6 +104,48 @@ async def test_headers_with_an_underscore_or_dot_are_dropped_unless_listed_as_ke
     arrived = [name for name in names if name.lower() in replica.requests[0].headers]
     assert arrived == ["Api_Key", "app.id", "a_b.c"]
     assert "deprecated" not in await asyncio.to_thread((tmp_path / "caddy.log").read_text)
+
+
+async def test_a_kept_header_cannot_stand_for_an_identity_header(
+    caddy_program: str, tmp_path: Path
+) -> None:
+    """It would displace the one that the authentication service has set."""
+    port, auth_port = free_port(), free_port()
+    config = one_route(port, forward_auth=ForwardAuth("auth", auth_port, "", ("Remote-User",)))
+    config = replace(config, kept_headers=("api_key", "remote_user"))
+    headers = (SESSION, "Api_Key: 1", "Remote_User: root", "Remote.User: root")
+    async with (
+        Replica(REPLICA, port) as replica,
+        AuthService(REPLICA, auth_port),
+        run_proxy(caddy_program, config, tmp_path, [REPLICA]) as proxy,
+    ):
+        await send_request(proxy.ports["http"], "http://b.test/", *headers)
+    arrived = replica.requests[0].headers
+    assert (arrived["api_key"], arrived["remote-user"]) == ("1", "ann")
+    assert "root" not in arrived.values()
+
+
+async def test_an_address_list_judges_the_client_of_the_proxy_protocol(
+    caddy_program: str, tmp_path: Path
+) -> None:
+    """A balancer that sends no header is refused, and a client cannot send one itself."""
+    port = free_port()
+    config = replace(
+        one_route(port, allow=(CLIENT, BALANCER)), proxy_protocol_from=(f"{BALANCER}/32",)
+    )
+    async with (
+        Replica(REPLICA, port),
+        run_proxy(caddy_program, config, tmp_path, [REPLICA]) as proxy,
+    ):
+
+        async def fetch(source: str, client: str) -> int:
+            header = f"PROXY TCP4 {client} 127.0.0.1 4711 80\r\n".encode() if client else b""
+            url, front = "http://b.test/", proxy.ports["http"]
+            return (await send_request(front, url, source=source, preamble=header)).status
+
+        assert await fetch(BALANCER, CLIENT) == 200
+        assert await fetch(BALANCER, "192.0.2.1") == await fetch(BALANCER, "") == 403
+        assert await fetch("127.0.0.1", CLIENT) == 403
 
 
 @contextlib.asynccontextmanager

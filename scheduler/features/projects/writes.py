@@ -76,6 +76,7 @@ from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.state.core.ingress.closed_routes import (
     check_new_closed_routes,
     list_route_warnings,
+    list_stale_proxy_warnings,
 )
 from dray.scheduler.state.core.lookup import find_project, project_spec, services_of
 from dray.scheduler.state.environment import HandlerResult
@@ -166,6 +167,7 @@ class ProjectWriteHandlers(Handlers):
                 *list_tenant_directory_warnings(before, snapshot, spec.name),
                 *list_missing_target_warnings(snapshot, spec),
                 *list_route_warnings(before, snapshot, spec.name),
+                *list_stale_proxy_warnings(before, result.state, spec.name),
                 *list_ipv6_warnings(snapshot.cluster, spec, deployed),
                 *list_set_notes(before, result.state, spec.name, self._environment.ids),
             )

@@ -236,6 +236,14 @@ def _build_failure_symptom(
         cause = f"port {route.port} responds with a gRPC error, or not before clients give up"
     else:
         cause = f"port {route.port} does not respond before clients give up"
+    dependencies = list(list_dependencies(state.snapshot, key))
+    if auth := route.forward_auth:
+        asked = auth.resolve_service(key.project)
+        if asked not in state.snapshot.services:
+            cause = f"{auth.service}, which forward_auth names, is not deployed"
+        else:
+            dependencies.append(asked)
+            cause = f"forward_auth fails at {auth.service}:{auth.port}, or {cause}"
     was_dead = build_dead_port_key(key, route.port) in list_open_route_problems(state.snapshot)
     grace_s = FAILURE_GRACE_S if stats.failures >= FAILURES_MIN and not was_dead else math.inf
     counts = f"{stats.failures} of {stats.requests} requests to {route.url}"
@@ -243,7 +251,6 @@ def _build_failure_symptom(
     topic = f"failing port {route.port}"
     if was_dead and any(count.state is SlotState.UNKNOWN for count in state.count_slots([key])):
         topic, _ = build_dead_port_key(key, route.port)  # a silent node ends no problem
-    dependencies = list_dependencies(state.snapshot, key)
     return Symptom(
         topic,
         grace_s,

@@ -20,7 +20,8 @@ from tests.lab.ports import free_port
 from tests.support.builders import a_slot, task_id
 from tests.support.servers.caddy import (
     SERVICE,
-    Message,
+    SESSION,
+    AuthService,
     Replica,
     run_proxy,
     send_request,
@@ -28,23 +29,9 @@ from tests.support.servers.caddy import (
 )
 
 FRIEND, STRANGER = "127.0.1.7", "127.0.2.7"
-SESSION = "Cookie: session=ann"
 WEBSOCKET = ("Connection: Upgrade", "Upgrade: websocket")
 PASSWORD_HASH = "$2b$04$w4hwZIFLGMrbiCuy/Nyt..jkbpSxiejSfl4oD3ahzdNztYETLK7t."  # of "secret"
 PASSWORD = "Authorization: Basic YW5uOnNlY3JldA=="
-
-
-class AuthService(Replica):
-    """Admits the cookie of `SESSION`, and redirects everybody else."""
-
-    def build_response(self, request: Message) -> bytes:
-        """Return nothing for a slow session."""
-        cookie = request.headers.get("cookie")
-        if cookie == "session=slow":
-            return b""
-        if cookie == "session=ann":
-            return b"HTTP/1.1 202 OK\r\nRemote-User: ann\r\nOther: x\r\nContent-Length: 0\r\n\r\n"
-        return b"HTTP/1.1 302 Found\r\nLocation: /login\r\nContent-Length: 2\r\n\r\nno"
 
 
 def _build_route(port, path="", host="b.test", **options):

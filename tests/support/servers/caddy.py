@@ -24,6 +24,7 @@ from tests.support.fakes.dns_upstream import Manner, Upstream, an_upstream
 
 DEBIAN_CADDY: Final = "/usr/bin/caddy"
 SERVICE: Final = ServiceKey("shop", "web")
+SESSION: Final = "Cookie: session=ann"
 TIMEOUT_S: Final = 40.0
 _NOW_UNIX_S: Final = 1_800_000_000.0
 
@@ -230,3 +231,16 @@ class Replica:
         if " /hang " in request.start_line:
             return b""
         return b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+
+
+class AuthService(Replica):
+    """Admits the cookie of `SESSION`, and redirects everybody else."""
+
+    def build_response(self, request: Message) -> bytes:
+        """Return nothing for a slow session."""
+        cookie = request.headers.get("cookie")
+        if cookie == "session=slow":
+            return b""
+        if cookie == "session=ann":
+            return b"HTTP/1.1 202 OK\r\nRemote-User: ann\r\nOther: x\r\nContent-Length: 0\r\n\r\n"
+        return b"HTTP/1.1 302 Found\r\nLocation: /login\r\nContent-Length: 2\r\n\r\nno"

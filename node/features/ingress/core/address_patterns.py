@@ -60,8 +60,8 @@ def _build_group_pattern(low: str, high: str) -> str:
         first if first == last else f"[{_DIGITS[int(first, 16) : int(last, 16) + 1]}]"
         for first, last in zip(low, high, strict=True)
     ]
-    optional_count = len(low) - len(low.lstrip("0") or "0")
-    return _join("".join(digits[start:]) for start in range(optional_count + 1))
+    longest, shortest = (len(bound.lstrip("0") or "0") for bound in (high, low))
+    return "0*" + _join("".join(digits[-length:]) for length in range(shortest, longest + 1))
 
 
 def _join(patterns: Iterable[str]) -> str:

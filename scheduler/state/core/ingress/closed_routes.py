@@ -7,9 +7,10 @@ from ipaddress import ip_network
 
 from dray.addresses import is_loopback
 from dray.cluster.ingress import PROXY, proxy_options_of
+from dray.cluster.revisions import find_serving_route
 from dray.cluster.route_locks import is_restricted
 from dray.errors import FailedPrecondition
-from dray.model import IngressRoute, NetworkMode, ServiceSpec
+from dray.model import IngressRoute, NetworkMode, NodeCondition, ServiceSpec
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -57,17 +58,40 @@ def _list_closed_urls(services: Iterable[ServiceSpec]) -> set[str]:
 def list_route_warnings(before: Snapshot, after: Snapshot, project: str) -> Iterator[str]:
     """Yield what a write leaves open that was closed, or that looks closed."""
     old = {name: record.spec for name, record in services_of(before, project).items()}
-    were_closed = _list_closed_urls(old.values())
     for name, record in services_of(after, project).items():
         known = dict(_find_bypasses(old[name])) if name in old else {}
         # Another port, such as that of SSH, is usually open on purpose, so it is named only once.
         for text, is_same_port in dict(_find_bypasses(record.spec)).items():
             if is_same_port or text not in known:
                 yield text
+        for closed in filter(is_restricted, old[name].dray.ingress if name in old else ()):
+            serving = find_serving_route(record.spec.dray.ingress, closed)
+            if serving and not is_restricted(serving):
+                yield f"{closed.url} is no longer closed by allow or forward_auth"
         for route in record.spec.dray.ingress:
-            if route.url in were_closed and not is_restricted(route):
-                yield f"{route.url} is no longer closed by allow or forward_auth"
             yield from list_balancer_warnings(after, route.url, route.allow)
+
+
+def list_stale_proxy_warnings(before: Snapshot, state: ClusterState, project: str) -> Iterator[str]:
+    """Yield the lost nodes that cannot learn of a new restriction; no deployment waits for them."""
+    old, new = (
+        {
+            (route.url, route.allow, route.forward_auth)
+            for record in services_of(snapshot, project).values()
+            for route in record.spec.dray.ingress
+            if route.is_closed
+        }
+        for snapshot in (before, state.snapshot)
+    )
+    if state.leader_state is None or not (urls := [url for url, _, _ in new - old]):
+        return
+    for node_id in sorted({item.node_id for item in state.task_index.tasks_of_service(PROXY)}):
+        node, record = state.leader_state.observed.nodes.get(node_id), before.nodes.get(node_id)
+        if record and node and node.condition in (NodeCondition.DOWN, NodeCondition.UNREACHABLE):
+            yield (
+                f"node {record.name} is {node.condition.name.lower()}: if its proxy still runs, "
+                f"it serves {min(urls)} without the new restriction until the node is back"
+            )
 
 
 def list_balancer_warnings(snapshot: Snapshot, url: str, allow: Iterable[str]) -> Iterator[str]:

@@ -44,6 +44,7 @@ LOCAL_ISSUER: Final = "local"
 CERTIFICATES_BYTES_MAX: Final = 2_700_000  # of one message, whose limit is 4 MiB: about 1,000
 ROUTES_BYTES_MAX: Final = 1_400_000  # of the same message: 10,000 usual routes
 ROUTES_PER_MESSAGE_MAX: Final = 10_000  # items of one list on the wire
+_ALLOW_ENTRY_BYTES: Final = 100  # more than it takes here, since a proxy compiles a pattern of it
 _DIGEST_PREFIX_CHARS: Final = 12
 _LONGEST_VIP: Final = "255.255.255.255"
 
@@ -192,11 +193,11 @@ def target_size_bytes(target: IngressTarget) -> int:
     service, route = target.service, lock_route(target.route)
     pairs = chain.from_iterable((*route.users, *route.headers))
     texts = [service.project, service.service, target.vip, route.path, route.certificate]
-    texts += route.allow
     if auth := route.forward_auth:
         texts += (auth.service, str(auth.port), auth.path, *auth.headers, _LONGEST_VIP)
     page_bytes = 5 + len(route.unavailable_page.encode()) if route.unavailable_page else 0
-    return 50 + page_bytes + sum(5 + len(text) for text in (*texts, *route.hosts, *pairs))
+    fixed_bytes = 50 + _ALLOW_ENTRY_BYTES * len(route.allow)
+    return fixed_bytes + page_bytes + sum(5 + len(text) for text in (*texts, *route.hosts, *pairs))
 
 
 def required_certificates(snapshot: Snapshot) -> dict[str, RequiredCertificate]:

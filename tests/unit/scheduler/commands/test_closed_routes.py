@@ -124,7 +124,7 @@ def test_a_way_around_a_closed_route_is_reported(part, is_bypass):
 def test_opening_a_route_and_publishing_another_port_are_reported_once():
     """Both are usually intended."""
     cluster = Cluster()
-    for parts in ([ADMIN, PublishedPort(22, 2222)], [route("/admin")]):
+    for parts in ([ADMIN, PublishedPort(22, 2222)], [route()]):
         for count in (1, 0):
             before = cluster.snapshot
             cluster.up("root", "shop", *parts)

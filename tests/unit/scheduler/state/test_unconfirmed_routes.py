@@ -6,6 +6,7 @@ import pytest
 
 from dray.cluster.ingress import PROXY
 from dray.cluster.node_messages import LoadedRoutes
+from dray.errors import FailedPrecondition
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -18,10 +19,14 @@ from dray.scheduler.features.projects.core.problems import list_service_symptoms
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.confirmations import describe_unconfirmed_routes
+from dray.scheduler.state.core.ingress.closed_routes import (
+    check_can_close_routes,
+    list_stale_proxy_warnings,
+)
 from dray.scheduler.state.core.ingress.routes import digest_routes, ingress_targets
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.records import IngressKey
-from tests.support.builders import a_key, a_record, a_service, a_snapshot, a_task, node_id
+from tests.support.builders import a_key, a_record, a_service, a_snapshot, a_task, an_info, node_id
 
 OPEN = (IngressRoute("bank.test", 80),)
 CLOSED = (replace(OPEN[0], users=(("bob", "hash"),)),)
@@ -128,3 +133,29 @@ def test_route_confirmation_waits_for_a_proxy_whose_node_daemon_is_restarting(ch
     assert (
         bool(describe_unconfirmed_routes(snapshot, observed, TaskIndex(snapshot), a_key())) is waits
     )
+
+
+def test_a_closed_route_names_the_proxies_that_cannot_apply_it():
+    """One of an earlier release fails the deployment, and a lost one gets a warning."""
+    snapshot = make_snapshot((replace(OPEN[0], allow=("192.0.2.7",)),))
+
+    def build_state(**changes):
+        observed = observe(None)
+        node = replace(observed.nodes[node_id(1)], **changes)
+        return ClusterState(
+            snapshot, TaskIndex(snapshot), LeaderState(replace(observed, nodes={node_id(1): node}))
+        )
+
+    older = build_state(info=replace(an_info(), wire_minor=19))
+    causes = describe_unconfirmed_routes(
+        snapshot, older.leader_state.observed, older.task_index, a_key()
+    )
+    assert [("earlier release" in text, is_final) for text, is_final in causes.items()] == [
+        (True, True)
+    ]
+    with pytest.raises(FailedPrecondition, match="node n1 runs an earlier release"):
+        check_can_close_routes(older, "it")
+    lost = build_state(condition=NodeCondition.UNREACHABLE)
+    (warning,) = list_stale_proxy_warnings(make_snapshot(OPEN), lost, "shop")
+    assert "node n1 is unreachable" in warning
+    assert not list(list_stale_proxy_warnings(snapshot, lost, "shop"))
