@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import math
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass, replace
@@ -182,9 +183,10 @@ async def _restore(
                 context.warn(f"warning: not restored: {left}; do not start their services yet")
             raise
     print_warnings(context, reply.header)
-    services = (await client.list_services(into_project)).services
-    if any(service.record.spec.is_stopped for service in services):
-        context.warn(f"note: `dray start -p {into_project}` starts its stopped services")
+    with contextlib.suppress(DrayError):  # the project may not be deployed; the data is restored
+        services = (await client.list_services(into_project)).services
+        if any(service.record.spec.is_stopped for service in services):
+            context.warn(f"note: `dray start -p {into_project}` starts its stopped services")
 
 
 async def _list_backed_up(client: Client, project: str, target: str) -> list[str]:
