@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import structlog.testing
 
+from dray.cluster.compose_names import format_compose_name
 from dray.model import AttemptState, SlotKey
 from dray.names import TaskId
 from dray.node.runtime.interface import Container
@@ -138,3 +139,20 @@ async def test_settings_that_the_host_cannot_apply_are_reported(rig: FakeRig) ->
         assert report.reason == "this node does not support mem_swappiness, cpuset"
     async with rig.daemon():
         assert (await rig.reached(S.RUNNING)).reason == report.reason
+
+
+async def test_a_container_with_composes_name_is_adopted_without_a_record_and_removed(
+    rig: FakeRig,
+) -> None:
+    """Its attempt's name is free, so nothing else would prevent a second container."""
+    async with rig.daemon():
+        await rig.assign(a_task(1))
+        before = await rig.reached(S.RUNNING)
+    (own,) = rig.engine.containers.values()
+    own.request = dataclasses.replace(own.request, name=format_compose_name(a_task(1).slot))
+    await asyncio.to_thread((rig.folder / "tasks.json").unlink)
+    async with rig.daemon():
+        await rig.assign(a_task(1))
+        assert (await rig.reached(S.RUNNING)).container_id == before.container_id
+        await rig.assign()
+        await rig.until(lambda: not rig.engine.containers, "it is removed")
