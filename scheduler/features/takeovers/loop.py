@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.problem_kinds import ProblemKind
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError, ErrorCode
 from dray.model import EventKind, EventLevel
@@ -190,7 +191,7 @@ class TakeoverLoop:
     async def _return(self, takeover: Takeover, failure: str, service: str = "") -> None:
         """Remove the project, and store why."""
         environment, project = self._environment, takeover.project
-        problem = Problem("replicas", project=project, service=service)
+        problem = Problem(ProblemKind.REPLICAS, project=project, service=service)
         (problem,) = await add_log_tails(environment.relays, self._states.current(), [problem])
         failed = replace(
             takeover, failure=failure[:_TEXT_CHARS_MAX], log_tail=problem.log_lines, problem=""

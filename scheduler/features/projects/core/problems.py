@@ -9,6 +9,7 @@ from typing import Final
 
 from dray.cluster.crash_loops import required_stable_uptime_s
 from dray.cluster.ingress import PROXY
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import JOB_KINDS, ONLY_BY_HAND, Health, NodeCondition, ServiceKey, ServiceRecord
 from dray.scheduler.features.projects.core.causes import Cause, find_cause, find_update_obstacle
 from dray.scheduler.features.projects.core.closed_ports import (
@@ -96,14 +97,14 @@ def _list_port_symptoms(
         if ports.blocked_reason:
             action = suggest("dray up", "after changing the port; or stop that program")
             headline = "cannot publish its port"
-            problem = _describe("port", key, "", ports.blocked_reason, headline, action)
+            problem = _describe(ProblemKind.PORT, key, "", ports.blocked_reason, headline, action)
             problem = replace(problem, affected_sites=sites)  # other nodes may publish it
             yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
     if has_exited_with_ports(state, key):
         logs = suggest_for_service("logs", key, "read its output")
         action = suggest("dray up", "after correcting its command, or removing `ports`")
         cause = "its command has ended with exit code 0; a server must stay in the foreground"
-        problem = _describe("port", key, "", cause, "has exited", logs, action)
+        problem = _describe(ProblemKind.PORT, key, "", cause, "has exited", logs, action)
         problem = replace(problem, down_sites=sites)
         yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
     elif closed := describe_closed_published_ports(state, key):
@@ -111,7 +112,9 @@ def _list_port_symptoms(
         skip = NextAction(
             purpose="if the port is idle on purpose, set x-dray.wait_for_ports: false"
         )
-        problem = _describe("port", key, "", closed, "does not listen on its port", action, skip)
+        problem = _describe(
+            ProblemKind.PORT, key, "", closed, "does not listen on its port", action, skip
+        )
         # Some images open a side port, or set up on localhost, minutes before they serve.
         if all(has_had_time_to_listen(task, state.now_unix_s) for task in state.tasks_of(key)):
             problem = replace(problem, down_sites=sites)
@@ -152,7 +155,12 @@ def _list_update_symptoms(
     if rollout.state is RolloutState.RUNNING:
         if cause := find_update_obstacle(state, key):
             problem = _describe(
-                "rollout", key, f"the {update} waits", cause.text, "is not updated", *cause.actions
+                ProblemKind.ROLLOUT,
+                key,
+                f"the {update} waits",
+                cause.text,
+                "is not updated",
+                *cause.actions,
             )
             yield _build_symptom("update", START_GRACE_S, problem, cause)
         return
@@ -168,7 +176,9 @@ def _list_update_symptoms(
         )
         actions = (logs, keep) if rollout.state is RolloutState.ROLLED_BACK else (logs,)
         problem = replace(
-            _describe("rollout", key, summary, rollout.message, "", *actions, step="history"),
+            _describe(
+                ProblemKind.ROLLOUT, key, summary, rollout.message, "", *actions, step="history"
+            ),
             headline=f"the update of {name} {outcome}",
         )
         yield Symptom("rollout", 0.0, problem, may_follow_update=True)
@@ -184,7 +194,7 @@ def _list_slot_symptoms(
         return
     wanted = {task.slot for task in tasks if not task.is_stopping}
 
-    def build(kind: str, grace_s: float, summary: str, affected: list[Task]) -> Symptom:
+    def build(kind: ProblemKind, grace_s: float, summary: str, affected: list[Task]) -> Symptom:
         cause = find_cause(state, key, affected)
         count = len({task.slot for task in affected})
         share = f" ({count} of {len(wanted)} replicas)" if len(wanted) > 1 else ""
@@ -194,7 +204,7 @@ def _list_slot_symptoms(
     if looping := [task for task in tasks if task.is_crash_looping]:
         summary = f"{len({task.slot for task in looping})} of {len(wanted)} replicas keep crashing"
         summary = summary if len(wanted) > 1 else "its container keeps crashing"
-        yield build("crash-loop", CRASH_LOOP_GRACE_S, summary, looping)
+        yield build(ProblemKind.CRASH_LOOP, CRASH_LOOP_GRACE_S, summary, looping)
     lacking = wanted - {task.slot for task in tasks if _has_started(task, state.now_unix_s)}
     waiting = [task for task in tasks if task.slot in lacking and not task.is_stopping]
     is_serving = lacking != wanted
@@ -203,9 +213,9 @@ def _list_slot_symptoms(
     summary = f"{len(wanted) - len(down)} of {len(wanted)} replicas run"
     summary += "" if down else " again"
     if failing:
-        yield build("replicas", FAILURE_GRACE_S, summary, failing)
+        yield build(ProblemKind.REPLICAS, FAILURE_GRACE_S, summary, failing)
     if waiting:
-        yield (symptom := build("replicas", START_GRACE_S, summary, waiting))
+        yield (symptom := build(ProblemKind.REPLICAS, START_GRACE_S, summary, waiting))
         if symptom.activity and not symptom.is_unknown and has_served(state, key):
             problem = add_sites(state, symptom.problem)
             if problem.down_sites or problem.affected_sites:
@@ -246,7 +256,7 @@ def _list_job_symptoms(
     if failed or not cause.activity:
         summary = "it has failed" if failed else "it cannot start"
         problem = _describe(
-            "job", key, summary, cause.text, cause.effect, *cause.actions, step="logs"
+            ProblemKind.JOB, key, summary, cause.text, cause.effect, *cause.actions, step="logs"
         )
         yield _build_symptom("job", FAILURE_GRACE_S if failed else START_GRACE_S, problem, cause)
 
@@ -293,7 +303,9 @@ def _list_scheduled_job_symptoms(
     runs = suggest(f"dray jobs {_format_name(key)}", "list its runs")
 
     def build(grace_s: float, summary: str, cause: str) -> Symptom:
-        problem = _describe("job", key, summary, cause, "misses its schedule", runs, step="jobs")
+        problem = _describe(
+            ProblemKind.JOB, key, summary, cause, "misses its schedule", runs, step="jobs"
+        )
         return Symptom("job", grace_s, problem)
 
     for message in describe_stuck_runs(state.snapshot, record, state.tasks_of, state.now_unix_s):
@@ -310,7 +322,7 @@ def _list_scheduled_job_symptoms(
         actions = (suggest_for_service("logs", key, "read its output"), runs)
         headline = f"has failed in run {number}"
         problem = _describe(
-            "job", key, f"run {number} failed", reason, headline, *actions, step="logs"
+            ProblemKind.JOB, key, f"run {number} failed", reason, headline, *actions, step="logs"
         )
         yield Symptom("job", 0.0, problem, may_follow_update=True)
 
@@ -337,7 +349,7 @@ def _format_name(key: ServiceKey) -> str:
 
 
 def _describe(
-    kind: str,
+    kind: ProblemKind,
     key: ServiceKey,
     summary: str,
     cause: str,

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.node_messages import ContainerConflict
+from dray.cluster.problem_kinds import ProblemKind
 from dray.model import ExpectedPorts, NodeCondition, PortProtocol, ServiceKey, SlotKey
 from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
@@ -134,7 +135,9 @@ def list_takeover_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
         if takeover.problem and takeover.keeps_containers:
             project, message = takeover.project, f"its import waits: {takeover.problem}"
             step = f"dray import compose {project}"
-            problem = Problem("replicas", project, project, "", takeover.node, message, step)
+            problem = Problem(
+                ProblemKind.REPLICAS, project, project, "", takeover.node, message, step
+            )
             yield Symptom("takeover", _PROBLEM_GRACE_S, problem)
 
 
@@ -158,6 +161,6 @@ def _describe_conflict(node: str, conflict: ContainerConflict) -> Symptom:
         cause = f"another container has the name {name}, so `docker exec {name}` reaches that one"
         action = suggest(f"docker rename {shlex.quote(name)} NAME", f"on {node}")
     subject, message = f"{name} on {node}", f"{headline}: {cause}"
-    problem = Problem("node", subject, project, "", node, message, action.command)
+    problem = Problem(ProblemKind.NODE, subject, project, "", node, message, action.command)
     problem = replace(problem, headline=headline, cause=cause, actions=(action,))
     return Symptom("conflict", 0.0 if conflict.is_killed else _PROBLEM_GRACE_S, problem)
