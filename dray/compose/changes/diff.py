@@ -21,6 +21,7 @@ from dray.cluster.simple_keys import SIMPLE_KEYS
 from dray.compose.changes.effects import TaskImpact, find_change_rule
 from dray.images import abbreviate_digests
 from dray.model import (
+    Affinity,
     BackupPolicy,
     EnvVar,
     FileMount,
@@ -158,6 +159,7 @@ _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "task.reservations.memory_bytes": "deploy.resources.reservations.memory",
     "task.reservations.disk_bytes": "x-dray.disk",
     "task.reservations.pids": "deploy.resources.limits.pids",
+    "task.reservations.gpu.millis_per_gpu": "x-dray.gpu.fraction",
     "task.reservations.gpu": "x-dray.gpu",
     "task.reservations.generic": "deploy.resources.reservations.generic_resources",
     "task.reservations.devices": "deploy.resources.reservations.devices",
@@ -187,6 +189,15 @@ _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "endpoint_mode": "deploy.endpoint_mode",
     "labels": "deploy.labels",
     "dray.affinities": "x-dray.affinity",
+    "dray.autoscale.replicas_min": "x-dray.autoscale.min",
+    "dray.autoscale.replicas_max": "x-dray.autoscale.max",
+    "dray.autoscale.cpu_percent_target": "x-dray.autoscale.cpu_percent",
+    "dray.autoscale.memory_percent_target": "x-dray.autoscale.memory_percent",
+    "dray.autoscale.connections_target": "x-dray.autoscale.connections",
+    "dray.autoscale.requests_target": "x-dray.autoscale.requests",
+    "dray.canary.pause_s": "x-dray.canary.pause",
+    "dray.missed": "x-dray.schedule.missed",
+    "dray.overlap": "x-dray.schedule.overlap",
     "dray.failover_delay_s": "x-dray.failover_delay",
     "dray.has_explicit_wait": "x-dray.volume_loss",
     "dray.member_set": "x-dray.set",
@@ -470,8 +481,8 @@ def _diff_item(old: Any, new: Any, parent: str, key: str) -> Iterator[tuple[str,
 
 def _index_by_name(value: Any) -> dict[str, Any] | None:
     """Index a string map or a list of named values by name; None if it is neither."""
-    if not isinstance(value, tuple):
-        return None
+    if not isinstance(value, tuple) or any(isinstance(item, Affinity) for item in value):
+        return None  # an affinity's `target` is a kind, and no name
     result: dict[str, Any] = {}
     for item in value:
         name = next(
@@ -494,7 +505,7 @@ def _format_field(field: str, value: Any) -> str:
     """Format a value in Compose's units, chosen by the suffix of the field's name."""
     if isinstance(value, bool) or not isinstance(value, int | float) or value < 0:
         return _format_value(value)
-    if field.endswith("cpu_millis"):
+    if field.endswith(("cpu_millis", "millis_per_gpu")):
         return format_cpus(int(value))
     if field.endswith("_bytes"):
         return format_bytes(int(value))
