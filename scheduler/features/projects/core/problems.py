@@ -89,7 +89,9 @@ def _list_port_symptoms(
         causes = describe_unconfirmed_routes(state.snapshot, observed, state.task_index, key)
         for text, is_final in list(causes.items())[:1]:
             action = suggest("dray ingress status", "see the state of the proxies")
-            problem = _describe("route", key, "", text, "does not get its requests", action)
+            problem = _describe(
+                ProblemKind.ROUTE, key, "", text, "does not get its requests", action
+            )
             activity = "" if is_final else f"the routes of {name} are being loaded"
             yield Symptom("route", ROUTE_GRACE_S, problem, activity=activity)
     if record.spec.ports and any(node.busy_ports for node in observed.nodes.values()):
@@ -138,7 +140,9 @@ def _list_proxy_symptoms(state: ClusterState, record: ServiceRecord) -> Iterator
     is_lost = bool(eligible) and eligible <= down
     cause = "every ingress node is down" if is_lost else "no ingress node runs a proxy"
     action = suggest("dray ingress enable --nodes NODE", "with your other flags; point DNS there")
-    problem = _describe("route", PROXY, "", cause, "runs nowhere, so all routes are down", action)
+    problem = _describe(
+        ProblemKind.ROUTE, PROXY, "", cause, "runs nowhere, so all routes are down", action
+    )
     activity = "" if is_lost else "the routes have no proxy yet"
     routed = (key for key, item in snapshot.services.items() if item.spec.dray.ingress)
     problem = replace(problem, down_sites=list_sites(snapshot, routed))
