@@ -287,7 +287,7 @@ class CheckoutDirectories:
         since_unix_s = left_unix_s
         with contextlib.suppress(OSError):  # the note is written after the node's own last change
             note = self._source.read_status(posixpath.join(path.path, RETIRED_NOTE))
-            since_unix_s = note.changed_unix_s
+            since_unix_s = note.written_unix_s
         # As a checkout of its own, it never removes the files that an earlier one has sent.
         origin = identify_checkout(f"{path.path}\0{since_unix_s}")
         options = replace(self._scan_options, origin=origin, changed_since_unix_s=since_unix_s)

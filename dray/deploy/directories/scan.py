@@ -15,6 +15,7 @@ from dray.cluster.directories import (
     EMPTY_DIGEST,
     FILES_MAX,
     MANIFEST_BYTES_MAX,
+    RETIRED_NOTE,
     SHARED_WRITE_BITS,
     Entry,
     EntryFlag,
@@ -39,7 +40,8 @@ class Status(NamedTuple):
     mode: int
     size_bytes: int = 0
     owner: tuple[int, int] | None = None
-    changed_unix_s: float = 0.0
+    changed_unix_s: float = 0.0  # also by a rename, or of its owner or mode
+    written_unix_s: float = 0.0
 
 
 class SourceFiles(Protocol):
@@ -68,7 +70,8 @@ class DiskSource:
     def read_status(self, path: str, *, follows_links: bool = False) -> Status:
         """Return a file's type, mode, size and owner."""
         found = os.stat(path, follow_symlinks=follows_links)
-        return Status(found.st_mode, found.st_size, (found.st_uid, found.st_gid), found.st_ctime)
+        owner = (found.st_uid, found.st_gid)
+        return Status(found.st_mode, found.st_size, owner, found.st_ctime, found.st_mtime)
 
     def list_names(self, path: str) -> list[str]:
         """Return the names in a directory."""
@@ -243,7 +246,7 @@ class _Scan:
                 self._entries[name] = self._make_entry(name, path, EntryKind.DIRECTORY, status)
                 self._unchanged_directories.update([name] if is_unchanged else ())
                 yield name, path, status, is_data
-            elif is_unchanged:
+            elif is_unchanged or (since_unix_s and child == RETIRED_NOTE):
                 continue
             elif stat.S_ISLNK(status.mode):
                 entry = self._make_entry(name, path, EntryKind.LINK, status)

@@ -249,11 +249,12 @@ async def test_an_up_in_a_retired_directory_sends_only_what_has_changed_since(tm
         def edit():
             while not new.exists() or new.stat().st_ctime <= note.stat().st_ctime:  # a clock tick
                 new.write_text("3")
+            note.chmod(0o664)  # as `chmod -R` does; it must not hide the earlier edit
 
         await asyncio.to_thread(edit)
         assert "added ../shared/dags/new.py" in await up(rig, "server/cms", "../shared:/s")
         assert await rig.read("volume/dags") == {"old.py": "2", "new.py": "3"}
-        assert not await asyncio.to_thread((tmp_path / "volume/img").exists)
+        assert await asyncio.to_thread(os.listdir, tmp_path / "volume") == ["dags"]
         await asyncio.to_thread(new.with_name("old.py").chmod, 0o755)  # it looks like an edit
         assert "--overwrite" in await up(rig, "server/cms", "../shared:/s", status=1)
         assert await rig.read("volume/dags") == {"old.py": "2", "new.py": "3"}
