@@ -50,6 +50,11 @@ from dray.scheduler.commands.core.rules.compose_names import choose_source
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
 from dray.scheduler.commands.core.rules.deployed_litter import keep_deployed_litter
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
+from dray.scheduler.commands.core.rules.project_merge import (
+    merge_by_key,
+    merge_contents,
+    merge_project_spec,
+)
 from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
 from dray.scheduler.commands.core.rules.replication import check_replication_conflicts
 from dray.scheduler.commands.core.rules.revision_files import (
@@ -61,6 +66,11 @@ from dray.scheduler.commands.core.rules.revision_files import (
     with_force_counter,
 )
 from dray.scheduler.commands.core.rules.volumes import allow_conversions, resolve_volume_names
+from dray.scheduler.commands.core.rules.writable_projects import (
+    find_writable_project,
+    load_project_for_write,
+    refuse_if_busy,
+)
 from dray.scheduler.commands.core.rules.writers import check_orphan_takeover
 from dray.scheduler.commands.core.transaction import ReplyMaker, ServiceEdit, project_draft
 from dray.scheduler.commands.core.undo import build_undo_record
@@ -75,7 +85,6 @@ from dray.scheduler.state.core.lookup import (
     find_project,
     find_revision,
     find_service,
-    refuse_if_unreadable,
     services_of,
 )
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
@@ -83,7 +92,6 @@ from dray.scheduler.state.core.revision_files import (
     index_contents,
     list_mounted_files,
 )
-from dray.scheduler.store.core.keys import project_key
 from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
@@ -99,8 +107,6 @@ from dray.views import (
 from dray.views.text import RESTART_PATH
 
 _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
-# Marks a secret that was set before a file declared it. Applies keep it, since it cannot be read.
-UNDECLARED_SECRET_LABEL: Final = ("dray.undeclared", "true")
 _PROJECT_SECTIONS: Final = frozenset({"services", "networks", "volumes", "configs", "secrets"})
 
 
@@ -148,7 +154,7 @@ def apply_project(
         DrayError: It is refused; the message says why.
     """
     project = wanted.spec.name
-    record = _load_project_for_write(snapshot, project, call)
+    record = load_project_for_write(snapshot, project, call)
     before = services_of(snapshot, project)
     others = _specs_in_use(snapshot, project, call)
     requested_networks = {network.key for network in wanted.spec.networks}
@@ -156,13 +162,13 @@ def apply_project(
     wanted = _complete_partial_apply(record, wanted, before, others)
     if record is not None and not wanted.force_replace and wanted.reverted_from is None:
         with_litter = keep_deployed_litter(record, before, wanted.spec, wanted.contents)
-        contents = _merged_contents(record, with_litter, wanted.contents)
+        contents = merge_contents(record, with_litter, wanted.contents)
         wanted = dataclasses.replace(wanted, spec=with_litter, contents=contents)
     checked = _without_stored_network_options(wanted.spec, requested_networks)
     check_project(checked, before)
     check_encrypted_networks(snapshot.cluster, checked.networks)
     check_replica_capacity(snapshot, project, wanted.spec.services, wanted.spec.networks)
-    _refuse_if_busy(snapshot, project)
+    refuse_if_busy(snapshot, project)
     services = tuple(services_with_current_replicas(with_image_pins(snapshot, wanted.spec), before))
     spec = resolve_volume_names(snapshot, dataclasses.replace(wanted.spec, services=services))
     absent = before.keys() - {service.name for service in spec.services}
@@ -184,7 +190,7 @@ def apply_project(
     after = dataclasses.replace(
         record or ProjectRecord(spec),
         spec=merged,
-        contents=_merged_contents(record, merged, wanted.contents),
+        contents=merge_contents(record, merged, wanted.contents),
         source=choose_source(snapshot, project, wanted.source),
     )
     undo = None
@@ -272,20 +278,20 @@ def _complete_partial_apply(
         old,
         services=new.services,
         backups=new.backups,  # merged later, when the remaining services are known
-        networks=_merge_by_key(
+        networks=merge_by_key(
             _without_keys(old.networks, _removed_in_section(wanted, "networks")), new.networks
         ),
-        volumes=_merge_by_key(
+        volumes=merge_by_key(
             _without_keys(old.volumes, _removed_in_section(wanted, "volumes")), new.volumes
         ),
-        configs=_merge_by_key(
+        configs=merge_by_key(
             _without_keys(old.configs, _removed_in_section(wanted, "configs")), new.configs
         ),
-        secrets=_merge_by_key(
+        secrets=merge_by_key(
             _without_keys(old.secrets, _removed_in_section(wanted, "secrets")), new.secrets
         ),
     )
-    contents = _merged_contents(record, spec, wanted.contents)
+    contents = merge_contents(record, spec, wanted.contents)
     return dataclasses.replace(wanted, spec=spec, contents=contents)
 
 
@@ -638,63 +644,13 @@ def _merge_record_spec(
     """Return the record's spec after an apply; `kept` are the services that it leaves alone."""
     has_kept = bool(kept) and not wanted.is_partial  # a partial apply is merged already
     return with_merged_backups(
-        _merge_project_spec(record, spec, others, has_kept=has_kept, is_partial=wanted.is_partial),
+        merge_project_spec(record, spec, others, has_kept=has_kept, is_partial=wanted.is_partial),
         record.spec.backups if record else (),
         spec,
         kept,
         is_partial=wanted.is_partial,
         is_revert=wanted.reverted_from is not None,
     )
-
-
-def _merge_project_spec(
-    record: ProjectRecord | None,
-    spec: ProjectSpec,
-    others: Iterable[ServiceSpec],
-    *,
-    has_kept: bool,
-    is_partial: bool,
-) -> ProjectSpec:
-    """Return the project-level spec, keeping old networks, configs and secrets that are in use.
-
-    Old volumes stay only if some services are kept; `down --volumes` removes a project's volumes.
-    """
-    new = without_services_and_contents(spec)
-    if record is None:
-        return new
-    old, tasks = record.spec, [other.task for other in others]
-    networks = {attachment.network for task in tasks for attachment in task.networks}
-    configs = {mount.source for task in tasks for mount in task.container.configs}
-    secrets = {mount.source for task in tasks for mount in task.container.secrets}
-    if not is_partial:  # which has them already, unless it removes one
-        secrets |= {item.key for item in old.secrets if UNDECLARED_SECRET_LABEL in item.labels}
-    return dataclasses.replace(
-        new,
-        networks=_merge_by_key(tuple(n for n in old.networks if n.key in networks), new.networks),
-        volumes=_merge_by_key(old.volumes, new.volumes) if has_kept else new.volumes,
-        configs=_merge_by_key(tuple(c for c in old.configs if c.key in configs), new.configs),
-        secrets=_merge_by_key(tuple(s for s in old.secrets if s.key in secrets), new.secrets),
-    )
-
-
-def _merge_by_key(old: tuple[_Entry, ...], new: tuple[_Entry, ...]) -> tuple[_Entry, ...]:
-    """Return the entries of both, those of `new` where both have a key, sorted by key."""
-    named = {entry.key for entry in new}
-    kept = tuple(entry for entry in old if entry.key not in named)
-    return tuple(sorted(kept + new, key=lambda entry: entry.key))
-
-
-def _merged_contents(
-    record: ProjectRecord | None, spec: ProjectSpec, contents: tuple[ContentRef, ...]
-) -> tuple[ContentRef, ...]:
-    """Return the contents of a project, with the old ones of entries that only stay."""
-    named = {(ref.kind, ref.key) for ref in contents}
-    stay = {
-        *((ContentKind.CONFIG, config.key) for config in spec.configs),
-        *((ContentKind.SECRET, secret.key) for secret in spec.secrets),
-    } - named
-    old = record.contents if record else ()
-    return (*contents, *(ref for ref in old if (ref.kind, ref.key) in stay))
 
 
 # --- the other writes ---
@@ -719,7 +675,7 @@ def remove_project(
     Raises:
         DrayError: It does not exist, or has another revision.
     """
-    _load_project_for_write(snapshot, check_project_name(project), call)
+    load_project_for_write(snapshot, check_project_name(project), call)
     record = find_project(snapshot, project)
     if keep_volumes:  # only declared volumes are removed
         declared = tuple(volume for volume in record.spec.volumes if volume.key not in keep_volumes)
@@ -762,7 +718,7 @@ def scale_services(
     Raises:
         DrayError: A service does not exist or cannot be scaled, or a number is out of range.
     """
-    record = _writable_project(snapshot, project, call)
+    record = find_writable_project(snapshot, project, call)
     if not replicas:
         raise InvalidRequest("no service is named", hint="write it as SERVICE=REPLICAS")
     edits = {}
@@ -827,7 +783,7 @@ def restart_services(
     """
     if in_place and not _restarts_in_place(snapshot):
         raise Unimplemented("the leader cannot restart in place", hint="upgrade it first")
-    record = _writable_project(snapshot, project, call)
+    record = find_writable_project(snapshot, project, call)
     specs = {
         name: service_record.spec for name, service_record in services_of(snapshot, project).items()
     }
@@ -893,7 +849,7 @@ def revert_service(
     Raises:
         DrayError: The service or the revision does not exist, or the service has another one.
     """
-    record = _writable_project(snapshot, project, dataclasses.replace(call, if_revision=None))
+    record = find_writable_project(snapshot, project, dataclasses.replace(call, if_revision=None))
     newest = find_service(snapshot, project, service)
     check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
     older = _choose_revert_target(snapshot, newest, to_revision, call)
@@ -996,49 +952,6 @@ def _check_references(project: ProjectSpec, service: ServiceSpec) -> None:
             f"the older revision can no longer run: {error.message}",
             hint="deploy a file that has it",
         ) from error
-
-
-# --- shared ---
-
-
-def _load_project_for_write(
-    snapshot: Snapshot, project: str, call: WriteContext
-) -> ProjectRecord | None:
-    """Return a project as it is, if there is one.
-
-    Raises:
-        RevisionConflict: It has another revision than `call.if_revision`.
-        FailedPrecondition: Something that is stored of it cannot be read.
-    """
-    refuse_if_unreadable(snapshot, project=project)
-    revision = snapshot.mod_revisions.get(project_key(project), 0)
-    check_revision(f"project {project}", call.if_revision, revision)
-    return snapshot.projects.get(project)
-
-
-def _writable_project(snapshot: Snapshot, project: str, call: WriteContext) -> ProjectRecord:
-    """Return a project that can be changed.
-
-    Raises:
-        DrayError: It does not exist, is being removed, or is not what the caller has read.
-    """
-    _load_project_for_write(snapshot, check_project_name(project), call)
-    record = find_project(snapshot, project)
-    _refuse_if_busy(snapshot, project)
-    return record
-
-
-def _refuse_if_busy(snapshot: Snapshot, project: str) -> None:
-    if (takeover := snapshot.takeovers.get(project)) and takeover.is_running:
-        raise FailedPrecondition(
-            f"project {project} is being imported from `docker compose`, or returned to it",
-            hint=f"`dray import compose {project}` waits for that",
-        )
-    record = snapshot.projects.get(project)
-    if record is not None and record.is_removing:
-        raise FailedPrecondition(
-            f"project {record.spec.name} is being removed", hint="wait until it is removed"
-        )
 
 
 def _services_reply_maker(reply: type[Any]) -> ReplyMaker:

@@ -73,6 +73,7 @@ from dray.scheduler.features.volumes.core.releases import (
 )
 from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
+from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.closed_routes import (
     check_new_closed_routes,
     list_route_warnings,
@@ -153,39 +154,49 @@ class ProjectWriteHandlers(Handlers):
                 )
             except _ContentsChangedError:
                 continue  # compare with what is there now
-            snapshot = result.state.snapshot
-            deployed = project_spec(before, spec.name) if spec.name in before.projects else None
-            user = parse_user_name(request.header.caller)
-            notes = (
-                *list_empty_volume_warnings(before, snapshot, spec.name, set(request.orphans)),
-                *list_unused_directory_warnings(
-                    snapshot, spec.name, services_of(snapshot, spec.name).values()
-                ),
-                *list_unshared_warnings(before, snapshot, spec.name, user),
-                *list_rename_warnings(before, snapshot, spec.name, user),
-                *list_replaced_directory_warnings(before, snapshot, spec.name),
-                *list_tenant_directory_warnings(before, snapshot, spec.name),
-                *list_missing_target_warnings(snapshot, spec),
-                *list_route_warnings(before, snapshot, spec.name),
-                *list_stale_proxy_warnings(before, result.state, spec.name),
-                *list_ipv6_warnings(snapshot.cluster, spec, deployed),
-                *list_set_notes(before, result.state, spec.name, self._environment.ids),
-            )
-            if leader := result.state.leader_state:
-                notes += tuple(list_client_address_warnings(spec, leader.observed.nodes))
-                if snapshot.cluster.range6_cidr:
-                    notes += tuple(list_ipv6_client_notes(spec, deployed, leader.observed.nodes))
-            if request.write.dry_run and request.write.with_risks:
-                notes += tuple(
-                    await self._app.get(RiskHandlers).preview_risks(
-                        result.state, spec.name, is_brief=request.write.summarizes_risks
-                    )
-                )
-            return result.with_warnings(notes)
+            return result.with_warnings(await self._list_notes(request, spec, before, result.state))
         raise RevisionConflict(
             f"concurrent writes are changing the configs or secrets of project {spec.name}",
             hint="try again",
         )
+
+    async def _list_notes(
+        self,
+        request: cluster_pb2.ApplyProjectRequest,
+        spec: ProjectSpec,
+        before: Snapshot,
+        state: ClusterState,
+    ) -> tuple[str, ...]:
+        """Return the notes and warnings of an apply, given the cluster before and after it."""
+        snapshot = state.snapshot
+        deployed = project_spec(before, spec.name) if spec.name in before.projects else None
+        user = parse_user_name(request.header.caller)
+        notes = (
+            *list_empty_volume_warnings(before, snapshot, spec.name, set(request.orphans)),
+            *list_unused_directory_warnings(
+                snapshot, spec.name, services_of(snapshot, spec.name).values()
+            ),
+            *list_unshared_warnings(before, snapshot, spec.name, user),
+            *list_rename_warnings(before, snapshot, spec.name, user),
+            *list_replaced_directory_warnings(before, snapshot, spec.name),
+            *list_tenant_directory_warnings(before, snapshot, spec.name),
+            *list_missing_target_warnings(snapshot, spec),
+            *list_route_warnings(before, snapshot, spec.name),
+            *list_stale_proxy_warnings(before, state, spec.name),
+            *list_ipv6_warnings(snapshot.cluster, spec, deployed),
+            *list_set_notes(before, state, spec.name, self._environment.ids),
+        )
+        if leader := state.leader_state:
+            notes += tuple(list_client_address_warnings(spec, leader.observed.nodes))
+            if snapshot.cluster.range6_cidr:
+                notes += tuple(list_ipv6_client_notes(spec, deployed, leader.observed.nodes))
+        if request.write.dry_run and request.write.with_risks:
+            notes += tuple(
+                await self._app.get(RiskHandlers).preview_risks(
+                    state, spec.name, is_brief=request.write.summarizes_risks
+                )
+            )
+        return notes
 
     async def _store_contents_and_apply(
         self,

@@ -11,6 +11,7 @@ from dray.errors import InvalidRequest
 from dray.model import ProjectSpec, SecretSpec
 from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.rules.project_merge import UNDECLARED_SECRET_LABEL
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -31,7 +32,7 @@ def build_secret_change(snapshot: Snapshot, project: str, key: str, content: byt
     if not content:
         raise InvalidRequest(f"the value of the secret {key} is empty")
     record = snapshot.projects.get(project)
-    new = SecretSpec(key, f"{project}_{key}", labels=(projects.UNDECLARED_SECRET_LABEL,))
+    new = SecretSpec(key, f"{project}_{key}", labels=(UNDECLARED_SECRET_LABEL,))
     old = next((s for s in record.spec.secrets if s.key == key), new) if record else new
     # The check of ownership refuses an external secret that another project defines.
     return ProjectSpec(project, secrets=(replace(old, external=False, content=content),))
