@@ -20,7 +20,8 @@ class Difference(enum.Enum):
     )
     DIRECTORY_ELSEWHERE = (
         "**A job on the server can read `./path` only while the data is there.** After a move or "
-        "a failover, the directory is [marked as retired](local-directories.md#keep-using-a-servers-directory). A project that "
+        "a failover, the directory is "
+        "[marked as retired](local-directories.md#keep-using-a-servers-directory). A project that "
         "was first deployed from another computer has no such directory; use `dray volume cp`."
     )
     UNSEEN_ERRORS = (

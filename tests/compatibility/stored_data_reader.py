@@ -51,8 +51,14 @@ def read(kept: Mapping[str, Any]) -> dict[str, Any]:
         for name, value in _read_volume_files(node["files"]).items():
             found[f"host{index}/{name}"] = plain(value)
         for number, answer in enumerate(node["containers"], start=1):
-            found[f"host{index}/container{number}"] = plain(container_from_inspect(answer))
+            found[f"host{index}/container{number}"] = _read_container(answer)
     return found
+
+
+def _read_container(answer: Mapping[str, Any]) -> dict[str, Any]:
+    """Read a container; earlier releases described its `damage` in two fields."""
+    container = container_from_inspect(answer)
+    return {**plain(container), "is_dead": bool(container.damage), "parse_error": container.damage}
 
 
 def _read_volume_files(files: Mapping[str, str]) -> dict[str, Any]:

@@ -36,7 +36,8 @@ _GUIDE_LINKS: Final = {
     "backup-target": "[Back up and restore data](../guides/backups.md)",
     "bundle": "[Install dray](../guides/install.md)",
     "cluster ca": "[Rotate the cluster's keys](../guides/access.md#rotate-the-clusters-keys)",
-    "cluster protect": "[Protect all data](../guides/replication.md#protect-all-data-without-editing-a-file)",
+    "cluster protect": "[Protect all data]"
+    "(../guides/replication.md#protect-all-data-without-editing-a-file)",
     "cluster reboot": "[Drain and reboot a node](../guides/operate-a-cluster.md#maintain-a-node)",
     "deploy-key": "[Give CI access](../guides/deploy-from-ci.md)",
     "init": "[Install dray](../guides/install.md) and "
@@ -48,7 +49,10 @@ _GUIDE_LINKS: Final = {
     "sync": "[Deploy from git](../guides/deploy-from-ci.md#deploy-from-git)",
 }
 # Epilogs that another page of the reference replaces.
-_EPILOGS: Final = {"ps": "[Task states](../guides/troubleshooting.md#task-states-and-crash-loops) explains each state."}
+_EPILOGS: Final = {
+    "ps": "[Task states](../guides/troubleshooting.md#task-states-and-crash-loops) "
+    "explains each state."
+}
 
 
 def all_commands() -> str:
