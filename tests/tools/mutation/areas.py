@@ -34,6 +34,7 @@ AREAS: Final = {
                 "recover _finish_move_in _finish_move_out _undo_move_out _check_empty _check_unused"
             ),
             "node/volumes/pool/snapshots.py": "_check_received",
+            "node/volumes/pool/store.py": "_clone _is_cloned _demote _find_volume",
         },
         ("unit/node/pool", "unit/node/test_*pool*.py", "unit/node/test_snapshot_reclaim.py"),
     ),
@@ -44,15 +45,18 @@ AREAS: Final = {
                 " _can_hand_on _find_loss_max_s explain_excess_loss promote_volumes"
             ),
             f"{VOLUMES}/core/snapshots.py": (
-                "find_replica _is_origin find_only_remnant plan_cleanup _is_abandoned_clone _retire"
+                "find_replica _is_origin find_only_remnant plan_replication_round plan_cleanup"
+                " _is_abandoned_clone _retire"
             ),
             f"{VOLUMES}/core/grants.py": WHOLE_MODULE,
+            f"{VOLUMES}/steps/replicas.py": "take_over _promote _choose _stop_writers",
         },
         ("unit/scheduler/features/volumes/test_*.py",),
     ),
     "leases": Area(
         {
             "node/fence/core.py": WHOLE_MODULE,
+            "node/guard/process.py": "find_due_signals signal_container",
             "node/guard/writers.py": WHOLE_MODULE,
             f"{VOLUMES}/core/leases.py": (
                 "with_acquired assume_revoked measure_stopped_s has_expired"
@@ -61,6 +65,7 @@ AREAS: Final = {
         },
         (
             "unit/node/fence",
+            "unit/node/agent/test_singletons.py",
             "unit/scheduler/features/volumes/test_*lease*.py",
             "unit/scheduler/features/volumes/test_failover_delay_and_loss.py",
             "unit/scheduler/features/volumes/test_replica_placement_and_promotion.py",
@@ -75,7 +80,10 @@ AREAS: Final = {
             ),
             f"{VOLUMES}/core/recovery.py": "_abandon_lost_copy _choose_copy",
             f"{VOLUMES}/core/backups/catalog.py": "find_expired _find_verified _list_surplus",
-            f"{VOLUMES}/steps/transfers.py": "remove_source _remove_duplicate _confirm_unused",
+            f"{VOLUMES}/handlers/storage.py": "remove_storage _update_pins_for_removal",
+            f"{VOLUMES}/steps/transfers.py": (
+                "check_target remove_source _remove_duplicate _confirm_unused compare_copies"
+            ),
         },
         ("unit/scheduler/features/volumes", "contract/reconcile/test_stale_volume_copies.py"),
     ),
@@ -85,16 +93,13 @@ AREAS: Final = {
                 "select_overwritable _plan_removals _plan_missing _plan_existing"
             ),
             "node/volumes/local/merge.py": "_allow_overwriting _save _remove _check_untouched",
-            "node/volumes/local/server_files.py": "follow",
+            "node/volumes/local/server_files.py": "read_state follow",
         },
         ("unit/node/runtime/test_*director*.py", "unit/node/runtime/test_server_files.py"),
     ),
     "stop-gate": Area(
         {
-            "scheduler/planning/round/stop_gate.py": (
-                "decide _confirm_evictions _hold_for_successors _has_successor _hold_members"
-                " _claim_budget _can_start"
-            ),
+            "scheduler/planning/round/stop_gate.py": WHOLE_MODULE,
             "scheduler/planning/reconcile/kept_tasks.py": "_can_resume _has_volumes _resume",
             "node/agent/core/stop_gate.py": (
                 "decide_stop may_have_lost_successor decide_unhealthy_stop"
@@ -120,7 +125,8 @@ AREAS: Final = {
                 "list_valid_keys require_valid_key authenticate_session _has_user"
             ),
             "scheduler/access/callers.py": (
-                "authenticate check_caller_is_node check_node_is_registered _verify_certificate"
+                "authenticate check_caller_is_node check_node_is_registered authenticate_request"
+                " _caller_for_task _is_renewed _verify_certificate"
             ),
             "scheduler/nodes/core/admission.py": "check_cluster_id check_hello find_or_register",
         },

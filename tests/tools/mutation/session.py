@@ -29,8 +29,9 @@ SEEDS_MAX: Final = 3  # of a simulation
 class Run:
     """A pytest plugin that replaces the loop over the collected tests.
 
-    Its state is a JSON file with three tables:
+    Its state is a JSON file with these entries:
 
+    - `scope`: the functions that had probes.
     - `traces`, by test file: the duration of each test, and the values that it gave each condition.
     - `verdicts`, by mutant: the test that has caught it, or the tests that have passed.
     - `mutants`: the line of each mutant of the last run.
@@ -42,7 +43,9 @@ class Run:
         self._probe = probe
         self._state_path = state_path
         state = json.loads(state_path.read_text()) if state_path.exists() else {}
-        self._traces = state.get("traces", {})
+        # An earlier trace knows nothing about a function that has been added to the area since.
+        self._scope = sorted({mutant.condition.partition(":")[0] for mutant in mutants})
+        self._traces = state["traces"] if set(self._scope) <= set(state.get("scope", ())) else {}
         self._verdicts = state.get("verdicts", {})
         self._items: dict[str, pytest.Item] = {}
 
@@ -124,7 +127,12 @@ class Run:
 
     def _save(self) -> None:
         lines = {mutant.name: mutant.line for mutant in self._mutants}
-        state = {"traces": self._traces, "verdicts": self._verdicts, "mutants": lines}
+        state = {
+            "scope": self._scope,
+            "traces": self._traces,
+            "verdicts": self._verdicts,
+            "mutants": lines,
+        }
         temporary = self._state_path.with_suffix(".new")
         temporary.write_text(json.dumps(state))
         temporary.replace(self._state_path)
