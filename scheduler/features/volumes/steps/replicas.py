@@ -259,16 +259,19 @@ class Failover:
             stopped_s = await self._stop_writers(group, is_dry_run=False)
             if operation.kind == Kind.FAILOVER and isinstance(stopped_s, str):
                 raise FailedPrecondition(stopped_s)
+            is_manual = operation.kind != Kind.FAILOVER
+            failure: DrayError | None = None
             while True:
-                takeover = await self._choose(
-                    group, candidates, stopped_s, is_manual=operation.kind != Kind.FAILOVER
-                )
+                try:
+                    takeover = await self._choose(group, candidates, stopped_s, is_manual=is_manual)
+                except NotFound as error:
+                    # The reason why a replica was refused says more than that no other is left.
+                    raise failure or error from None
                 candidates.remove(takeover.node_id)
                 try:
                     return await self._promote(attempt, group, takeover)
-                except DrayError:
-                    if not candidates:
-                        raise
+                except DrayError as error:
+                    failure = error
 
     async def _require_turn(self, group: VolumeGroup) -> None:
         """Raise `Unavailable` while an automatic failover has to wait; nothing is revoked yet."""
