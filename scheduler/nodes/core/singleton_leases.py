@@ -95,9 +95,8 @@ class SingletonLeaseTable:
         before = self._holders.get(claim.slot)
         # A node never shortens a lease, so an extended one outlasts a later renewal.
         earlier_s = self._earlier_leases_end_s if before is None else before.expires_at_s
-        if claim.is_held or before is not None:
-            expires_at_s = max(expires_at_s, earlier_s)
-        if before is not None and before.node_id != node_id:
+        expires_at_s = max(expires_at_s, earlier_s)
+        if before is not None:
             self._remove_node_slot(before.node_id, claim.slot)
         self._holders[claim.slot] = _LeaseHolder(claim.task_id, node_id, expires_at_s)
         self._slots_by_node[node_id].add(claim.slot)

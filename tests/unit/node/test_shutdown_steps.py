@@ -96,7 +96,10 @@ def test_a_power_off_hands_over_then_stops_then_sends_the_last_writes(stop, cond
 
 @pytest.mark.parametrize(
     ("conditions", "before"),
-    [({}, ["ask", "wait for leader"]), ({"volumes": ()}, ["wait for leader"])],
+    [
+        ({}, ["ask", "wait for leader"]),
+        ({"volumes": (), "is_handed_over": False}, ["wait for leader"]),
+    ],
     ids=["replicated volumes", "none"],
 )
 def test_a_reboot_finds_a_leader_while_its_containers_still_serve(stop, conditions, before):

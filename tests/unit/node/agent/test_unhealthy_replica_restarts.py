@@ -22,6 +22,7 @@ from dray.model import (
 )
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.restart_queue import FAILED_TURN_S, TURN_TIMEOUT_S
+from dray.node.agent.core.stop_gate import Keep, RestartRules, Stop, decide_unhealthy_stop
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.core.task_events import HealthObserved
 from dray.node.agent.tasks.task_table import TaskTable
@@ -179,3 +180,10 @@ async def test_a_dead_or_unreadable_restart_ticket_is_ignored(is_dead):
     else:
         cluster.sent[0, "turn:shop/web"] += b"?"
     assert 2 in await cluster.list_stopped()
+
+
+@pytest.mark.parametrize(("is_job", "decision"), [(False, Keep), (True, Stop)])
+def test_without_restarts_only_a_job_is_stopped_for_its_health(is_job, decision):
+    """A service would never return, while a job's run must end as failed."""
+    rules = RestartRules(RestartPolicy(RestartCondition.NONE), is_job=is_job)
+    assert isinstance(decide_unhealthy_stop(rules, "", ()), decision)

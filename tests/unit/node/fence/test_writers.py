@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from dray.node.guard import writers
+from dray.node.guard import process, writers
 from dray.node.guard.writers import Writer, find_writers, list_mounted_volumes, stop_writer
 
 DB, WEB = "d" * 64, "e" * 64
@@ -75,3 +75,12 @@ def test_a_new_record_of_a_stop_replaces_the_oldest(tmp_path, monkeypatch):
     assert len(os.listdir(tmp_path)) == 3
     stop_writer(Writer(DB), signal.SIGTERM, tmp_path)
     assert sorted(os.listdir(tmp_path)) == [DB, WEB]
+
+
+@pytest.mark.parametrize(("number", "pids"), [(signal.SIGTERM, [9]), (signal.SIGKILL, [9, 4])])
+def test_only_sigkill_goes_to_every_process_of_a_container(monkeypatch, number, pids):
+    """The main process stops its children in its own order, as under `docker stop`."""
+    monkeypatch.setattr(process, "_list_processes", lambda _: [(200, 4), (100, 9)])
+    monkeypatch.setattr(process, "_signal_process", Mock())
+    assert process.signal_container(DB, number)
+    assert [call.args[0] for call in process._signal_process.call_args_list] == pids

@@ -23,11 +23,13 @@ def convert(node):
     return move(node.engine.volumes[NAME])
 
 
-def crash_at_each_step(make_node, *, is_pooled):
+def crash_at_each_step(make_node, *, is_pooled, is_empty=False):
     """Yield a node after each step of a conversion, the last one included."""
     for steps in itertools.count():
         node = make_node()
         node.add_volume("data", is_pooled=is_pooled)
+        if is_empty:
+            (node.engine.locate(NAME) / "file").unlink()
         has_crashed = node.crash_during(convert(node), steps)
         yield node
         if not has_crashed:
@@ -54,6 +56,8 @@ def test_a_crash_at_any_step_leaves_one_complete_copy(make_node, is_pooled):
         change = records.read_change(node.pool, NAME)
         is_committed = NAME not in node.engine.volumes or node.is_pooled() != is_pooled
         is_committed |= change is not None and change.kind is ChangeKind.MOVE_IN
+        if node.is_pooled() and not is_pooled:
+            node.engine.users[NAME] = ["web"]  # a finished volume must not be created again
         node.recover()
         assert (node.read_volumes(), count_copies(node)) == ({NAME: "data"}, 1)
         assert node.is_pooled() == (is_pooled != is_committed)
@@ -61,8 +65,17 @@ def test_a_crash_at_any_step_leaves_one_complete_copy(make_node, is_pooled):
     assert [kind for kind, _ in itertools.groupby(kinds)] == [is_pooled, not is_pooled]
 
 
-def test_a_directory_of_the_user_keeps_its_files_after_any_crash(make_node, tmp_path):
-    """The pool gets a copy of it."""
+def test_an_empty_volume_survives_a_crash_on_its_way_out_of_the_pool(make_node):
+    """Its copy looks like a pruned one, but the pool may have nothing to return to."""
+    for node in crash_at_each_step(make_node, is_pooled=True, is_empty=True):
+        node.recover()
+        assert node.read_volumes() == {NAME: ""}
+
+
+def test_a_directory_of_the_user_keeps_its_files_after_any_crash(make_node, tmp_path, monkeypatch):
+    """The pool gets a copy of it. No directory is recorded, which must not mean the current one."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / ".dray-moved").mkdir()
     write(own := tmp_path / "own", "data")
     labels = (*LABELS.items(), (LABEL_VOLUME_IN_PLACE, str(own)))
     request = VolumeRequest(NAME, driver_opts=(("device", str(own)),), labels=labels)

@@ -92,11 +92,16 @@ def test_only_a_removal_takes_the_snapshots(node, change, snapshots):
     assert list(run(node.snapshots.read_records(NAME))) == snapshots
 
 
-def test_a_stopped_container_does_not_prevent_a_promotion(node):
-    """It starts on the new data."""
-    node.add_volume("old")
-    node.engine.users[NAME] = ["stopped"]
-    assert run(promote(node)) == "db.old"
+def test_a_stopped_container_does_not_prevent_a_promotion(make_node):
+    """It keeps its Docker volume, which has the old or the new data after any crash."""
+    for steps in itertools.count():
+        node = make_node()
+        node.add_volume("old")
+        node.engine.users[NAME] = ["stopped"]
+        if not node.crash_during(promote(node), steps):
+            break
+        node.recover()
+        assert node.read_volumes() in ({NAME: "old"}, {NAME: "new", KEPT: "old"})
     assert node.read_volumes() == {NAME: "new", KEPT: "old"}
 
 

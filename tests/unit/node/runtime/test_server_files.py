@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from dray.node.volumes.local import server_files
-from dray.node.volumes.local.server_files import ServerFile
+from dray.node.volumes.local.server_files import FileState, ServerFile
 from dray.node.volumes.local.store import VersionStore
 
 
@@ -83,3 +83,39 @@ def test_a_new_volume_of_the_same_name_has_no_origin(tmp_path):
     files.target.unlink()
     assert [files.file.follow(), files.file.follow()] == ["", ""]
     assert not files.file.has_origin()
+
+
+def test_an_untouched_copy_follows_an_edit(tmp_path):
+    """No container has written to it."""
+    files = Files(tmp_path, is_linked=False)
+    files.edit("second")
+    files.file.follow()
+    assert files.target.read_text() == "second"
+
+
+@pytest.mark.parametrize("path", ["source", "target"])
+def test_a_database_on_either_side_is_not_followed(tmp_path, path):
+    """A linked one is still current."""
+    files = Files(tmp_path)
+    files.target.write_text("SQLite format 3\0")
+    assert files.file.read_state(str(files.source)) is FileState.CURRENT
+    files.edit("SQLite format 3\0" if path == "source" else "second")
+    if path == "source":
+        files.target.write_text("first")
+    assert files.file.read_state(str(files.source)) is FileState.UNRELATED
+
+
+@pytest.mark.parametrize("case", ["no record", "another path", "no source", "no target", "a link"])
+def test_files_that_cannot_be_compared_are_unrelated(tmp_path, case):
+    """A link that a container has planted must not be followed on the node."""
+    files = Files(tmp_path)
+    file, source = files.file, files.source
+    if case == "no record":
+        file = ServerFile(files.store, "other", str(files.target))
+    elif case == "another path":
+        os.link(files.source, source := tmp_path / "other.conf")
+    else:
+        (files.source if case == "no source" else files.target).unlink()
+    if case == "a link":
+        files.target.symlink_to(files.source)
+    assert file.read_state(str(source)) is FileState.UNRELATED

@@ -10,7 +10,11 @@ import pytest
 from dray.access.authority import CertificateAuthority, generate_private_key, read_ca_ids
 from dray.access.identity import Identity, IdentityKind
 from dray.access.key_proof import compute_key_digest
+from dray.api.v1 import cluster_pb2
+from dray.cluster.web import hash_secret
 from dray.errors import PermissionDenied
+from dray.model import Mount, MountKind
+from dray.names import id_bytes
 from dray.scheduler.access import callers
 from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.access.core.deploy_keys import build_session_identity
@@ -21,8 +25,10 @@ from dray.scheduler.store.core.records import (
     SigningKey,
     TokenRecord,
 )
-from dray.views import DeployKey, JoinToken, LoginRenewal, Role, TokenKind, User
-from tests.support.builders import a_node, a_snapshot, node_id
+from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
+from dray.views import DeployKey, JoinToken, LoginRenewal, Role, TokenKind, User, WebSession
+from tests.support.builders import a_node, a_record, a_slot, a_snapshot, a_task, node_id, task_id
+from tests.unit.scheduler.access.builders import build_service
 
 NOW_S, VALID_S = 1_700_000_000.0, 100.0
 CA, NEXT_CA, TOKEN_CA = (CertificateAuthority.new(NOW_S) for _ in range(3))
@@ -55,6 +61,12 @@ class Scheduler:
         """Return the caller of a connection with this certificate."""
         return self.callers.authenticate(connect(certificate))
 
+    def call(self, certificate, **header):
+        """Return the caller of a request with this header, and the caller that it then names."""
+        request = cluster_pb2.ListNodesRequest(header=header)
+        caller = self.callers.authenticate_request(request, connect(certificate))
+        return caller, request.header.caller
+
 
 def connect(certificate):
     """Return the context of a call."""
@@ -67,10 +79,10 @@ def issue(identity, authority=CA):
     return authority.issue_certificate(key, identity, NOW_S, valid_s=VALID_S)
 
 
-def renew(certificate, authority):
+def renew(certificate, authority, expires_s=2 * NOW_S):
     """Return the users after ann has renewed a certificate for its key."""
     [ca_id] = read_ca_ids(authority.pem)
-    renewal = LoginRenewal(compute_key_digest(certificate), ca_id, 2 * NOW_S)
+    renewal = LoginRenewal(compute_key_digest(certificate), ca_id, expires_s)
     return {"ann": replace(ANN, renewals=(renewal,))}
 
 
@@ -164,3 +176,97 @@ def test_without_a_ca_every_caller_is_admitted():
     assert authenticator.authenticate(None) == Caller()
     authenticator.check_caller_is_node(None, node_id(2))
     authenticator.check_node_is_registered(node_id(2))
+
+
+@pytest.mark.parametrize(
+    "case", ["another key", "expired too", "of a retired CA", "user removed", "a node", "a host"]
+)
+def test_only_a_valid_renewal_of_a_users_own_key_keeps_a_connection(case):
+    """Its first certificate is of a CA that has been retired since."""
+    key = generate_private_key().public_key()
+    certificate = {
+        "a node": issue(Identity(IdentityKind.NODE, "ann")),
+        "a host": CA.issue_host_certificate(key, "ann", NOW_S),
+    }.get(case, issue(AS_ANN))
+    users = {
+        "another key": renew(issue(AS_ANN), NEXT_CA),
+        "expired too": renew(certificate, NEXT_CA, NOW_S - 1),
+        "of a retired CA": renew(certificate, CA),
+        "user removed": {},
+    }.get(case, renew(certificate, NEXT_CA))
+    scheduler = Scheduler()
+    scheduler.callers.issuer_ca_id(connect(certificate))
+    scheduler.store(authority=AuthorityRecord((SigningKey(NEXT_CA.pem),)), users=users)
+    with pytest.raises(PermissionDenied, match="no longer trusted"):
+        scheduler.authenticate(certificate)
+
+
+def test_no_renewal_counts_while_the_record_of_the_cas_is_missing():
+    """It may be unreadable."""
+    scheduler, certificate = Scheduler(), issue(AS_ANN)
+    scheduler.authenticate(certificate)
+    scheduler.store(authority=None, users=renew(certificate, CA))
+    with pytest.raises(PermissionDenied):
+        scheduler.authenticate(certificate)
+
+
+# ---- what a request says about its caller
+
+SOCKET = Mount(MountKind.BIND, "/var/run/docker.sock", "/var/run/docker.sock")
+
+
+def run_tasks(scheduler):
+    """Give n1 task 1, which has mounted Docker's socket, and task 2, which has not."""
+    records = [a_record(build_service(mounts=(SOCKET,))), a_record(build_service("db"))]
+    tasks = {1: [a_task(2, replace(a_slot(), service="db")), a_task(1)]}
+    stored = a_snapshot(records, tasks, nodes=[a_node(2)])
+    scheduler.store(services=stored.services, assignments=stored.assignments, nodes=stored.nodes)
+    return scheduler
+
+
+def test_only_a_scheduler_may_name_another_caller():
+    """It has authorized the call that it forwards."""
+    forwarder = issue(Identity(IdentityKind.SCHEDULER, node_id(1)))
+    assert Scheduler().call(forwarder, caller="other")[1] == "other"
+    assert Scheduler().call(issue(AS_ANN), caller="other")[1] == AS_ANN.uri()
+    assert Scheduler(has_authority=False).call(b"", caller="other") == (Caller(), "")
+
+
+def test_a_removed_node_may_make_no_call():
+    """Its certificate is still valid."""
+    assert Scheduler().call(issue(AS_NODE))[0] == Caller(AS_NODE)
+    with pytest.raises(PermissionDenied, match="removed"):
+        Scheduler().call(issue(Identity(IdentityKind.NODE, node_id(2))))
+
+
+def test_only_a_node_calls_for_a_task():
+    """Others stay themselves."""
+    scheduler, for_task = run_tasks(Scheduler()), id_bytes(task_id(1))
+    assert scheduler.call(issue(AS_NODE), for_task=for_task)[0].task_access is not None
+    assert scheduler.call(issue(AS_ANN), for_task=for_task)[0] == Caller(AS_ANN, ANN)
+    assert Scheduler(has_authority=False).call(b"", for_task=for_task)[0] == Caller()
+
+
+@pytest.mark.parametrize(
+    ("node", "task"), [(1, 2), (1, 3), (2, 1)], ids=["no socket", "unknown", "of another node"]
+)
+def test_a_node_calls_only_for_its_own_tasks_that_have_dockers_socket(node, task):
+    """It would otherwise get the rights of any user who has deployed something."""
+    certificate = issue(Identity(IdentityKind.NODE, node_id(node)))
+    with pytest.raises(PermissionDenied, match="does not come from a task"):
+        run_tasks(Scheduler()).call(certificate, for_task=id_bytes(task_id(task)))
+
+
+def test_only_the_dashboards_server_can_use_a_session():
+    """Without a session it has no rights; the holder of another token gains none from one."""
+    scheduler, web_ca = Scheduler(), CertificateAuthority.new(NOW_S)
+    session = WebSessionRecord(
+        WebSession("s", "ann", expires_unix_s=2 * NOW_S), "w", linked_by="ann"
+    )
+    scheduler.store(
+        web=WebRecord("dray.test", key_id="w", certificate=web_ca.pem),
+        web_sessions={hash_secret("secret"): session},
+    )
+    assert scheduler.call(issue(AS_ANN, web_ca), web_session="secret")[0].user == ANN
+    assert scheduler.call(issue(AS_ANN, web_ca))[0].user is None
+    assert scheduler.call(issue(AS_ANN, TOKEN_CA), web_session="secret")[0].user is None

@@ -34,3 +34,9 @@ def test_only_a_demotion_counts_as_lost_rights(less, more):
 def test_becoming_a_tenant_always_loses_rights(role):
     """The policy then applies, so a shell in a privileged container must end."""
     assert has_lost_rights(User("eve", role, ("*",)), User("eve", Role.TENANT, ("*",)))
+
+
+def test_a_tenant_who_becomes_a_deployer_needs_no_allowances():
+    """No policy applies any more."""
+    tenant = User("eve", Role.TENANT, ("shop",), allowed=("privileged",))
+    assert not has_lost_rights(tenant, parse_user("deployer shop"))

@@ -70,3 +70,12 @@ def test_other_tasks_wait_out_a_lease_extension_despite_renewals_or_a_new_leader
     assert wait_s(book, 2, 1.0) == SINGLETON_FAILOVER_WAIT_S + 29.0
     assert wait_s(book, 1, 1.0, is_held=True) == 0.0
     assert wait_s(book, 2, 1.0) == SINGLETON_FAILOVER_WAIT_S + 29.0
+
+
+def test_all_leases_of_a_node_are_released_after_their_renewal() -> None:
+    """The renewal of one must not make the leader forget whose the other is."""
+    book, other = SingletonLeaseTable(0.0), GrantClaim(task_id(3), SlotKey("shop", "db", 1), False)
+    claim = GrantClaim(task_id(1), SLOT, False)
+    for claims in ((claim, other), (claim, other), ()):
+        book.handle_request(node_id(1), GrantRequest(1, True, claims), LATER_S)
+    assert wait_s(book, 2, LATER_S) == 0.0

@@ -13,7 +13,8 @@ from dray.scheduler.features.volumes.core.operations import Kind, Step
 from dray.scheduler.features.volumes.steps import transfers
 from dray.scheduler.store.core.records import VolumeCopy, VolumePin
 from dray.scheduler.store.core.volume_records import VolumeOperation
-from dray.views import StorageAnswer, StorageRemoved, StoredVolume
+from dray.views import StorageAnswer, StorageRemoved, StoredVolume, VolumeTarget
+from dray.volume_archive.entries import FileEntry, FileKind
 from tests.unit.scheduler.features.volumes.builders import DATA, N1, N2, N3, cluster, with_store
 
 MOVE = VolumeOperation("move-1", Kind.MOVE, Step.STOP, node_id=N2)
@@ -92,3 +93,54 @@ async def test_the_switch_needs_an_original_that_no_container_has(monkeypatch, u
     with pytest.raises(error) if error else contextlib.nullcontext():
         await transfers.compare_and_switch(attempt)
     assert attempt.finish.called == (error is None)
+
+
+FIRST, SECOND = (FileEntry(name, FileKind.FILE, digest=name) for name in "ab")
+IMMUTABLE = replace(SECOND, flags=("schg",))
+
+
+@pytest.mark.parametrize(
+    ("original", "copy", "refusal"),
+    [
+        ([FIRST, SECOND], [FIRST, SECOND], ""),
+        ([FIRST, SECOND], [FIRST], "not exact"),
+        ([FIRST], [FIRST, SECOND], "not exact"),
+        ([FIRST, SECOND], [FIRST, replace(SECOND, digest="x")], "not exact"),
+        ([FIRST, IMMUTABLE], [FIRST, IMMUTABLE], "immutable"),
+    ],
+    ids=["equal", "a file is missing", "a file is added", "other content", "cannot be removed"],
+)
+async def test_the_copy_must_equal_the_original_to_its_last_file(
+    monkeypatch, original, copy, refusal
+):
+    """The original is removed afterwards."""
+
+    async def read_manifest(_relays, node_id, _volume):
+        for entry in original if node_id == N1 else copy:
+            yield entry
+
+    monkeypatch.setattr(transfers, "_read_manifest", read_manifest)
+    sides = ((node, VolumeTarget(node, "shop_data", "shop")) for node in (N1, N2))
+    with pytest.raises(FailedPrecondition, match=refusal) if refusal else contextlib.nullcontext():
+        await transfers.compare_copies(Mock(), *sides)
+
+
+@pytest.mark.parametrize(
+    ("users", "obstacle", "refusal"),
+    [({}, "", ""), ({N3: ()}, "", "has a volume of this name"), ({}, "no image", "no image")],
+    ids=["free", "it has other data", "the services could not start"],
+)
+async def test_a_move_begins_only_if_its_target_can_take_it(monkeypatch, users, obstacle, refusal):
+    """A failed move removes whatever the target has under that name."""
+
+    async def read_manifest(*_):
+        yield FIRST
+
+    monkeypatch.setattr(transfers, "_read_manifest", read_manifest)
+    monkeypatch.setattr(transfers, "prepare_target", AsyncMock(return_value=obstacle))
+    monkeypatch.setattr(transfers, "require_no_layer_database", AsyncMock())
+    attempt = make_attempt(Nodes(users))
+    attempt.node_id = N3
+    with pytest.raises(FailedPrecondition, match=refusal) if refusal else contextlib.nullcontext():
+        await transfers.check_target(attempt)
+    assert attempt.finish.called == (not refusal)

@@ -227,3 +227,9 @@ def test_holders_witnesses_and_former_holders_get_their_leases():
         "a": witnessing,
         "b": witnessing,
     }
+
+
+def test_a_revocation_stands_although_its_witness_has_restarted_since():
+    """The witness then counts the silence from its start."""
+    reports = {"a": {OLD.lease_id: LeaseState(OLD.lease_id, is_revoked=True, silent_s=1.0)}}
+    assert assume_revoked(reports) == reports

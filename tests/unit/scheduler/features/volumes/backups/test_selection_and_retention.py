@@ -370,5 +370,5 @@ def test_failed_backups_are_retried_with_backoff_from_a_minute_to_an_hour():
 
 def test_a_volume_without_a_policy_keeps_all_backups():
     """Its policy may have been removed by mistake. No results of verifications are needed."""
-    snapshots = [backup(1), backup(2), backup(3)]
+    snapshots = [backup(1), empty(2), backup(3)]
     assert catalog.find_expired(snapshots, {}, CLUSTER, cluster_keep=1, now_unix_s=100) == []
