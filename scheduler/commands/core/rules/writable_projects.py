@@ -42,6 +42,7 @@ def find_writable_project(snapshot: Snapshot, project: str, call: WriteContext) 
 
 
 def refuse_if_busy(snapshot: Snapshot, project: str) -> None:
+    """Raise `FailedPrecondition` while a project is being imported, given back or removed."""
     if (takeover := snapshot.takeovers.get(project)) and takeover.is_running:
         raise FailedPrecondition(
             f"project {project} is being imported from `docker compose`, or returned to it",
