@@ -292,7 +292,7 @@ kill-is-a-stop:
 
 service-name-is-a-vip:
   compose: resolves a service's name to the addresses of its running containers
-  dray: resolves it to [one virtual IP](../concepts/service-discovery.md#names), and `tasks.NAME` to the containers
+  dray: resolves it to [one virtual IP](../concepts/networking.md#names), and `tasks.NAME` to the containers
   reason: a client that resolved the name once keeps working across updates
   says: resolves to one virtual IP
 
