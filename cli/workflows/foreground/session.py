@@ -96,7 +96,7 @@ class Foreground:
         elif cause := policy.find_cause(self._exits):
             warn(f"stopping the services, because {cause}")
         else:
-            if never_ran := policy.monitored - {ended.slot.service for ended in self._exits}:
+            if never_ran := self._list_never_ran(poller):
                 warn(f"{min(never_ran)} did not run; see `dray ps -a -p {self._project}`")
             elif has_compose_meaning(self._args) and not policy.code_from:
                 return ExitCode.CONVERGED  # the exits have been printed
@@ -110,6 +110,14 @@ class Foreground:
         if not status:
             poller.check_updates()
         return status or stop_status
+
+    def _list_never_ran(self, poller: ExitPoller) -> frozenset[str]:
+        """Return the monitored services of which no exit was seen."""
+        names = self._policy.monitored - {ended.slot.service for ended in self._exits}
+        if has_compose_meaning(self._args) and not self._policy.code_from:
+            # A unit's `stop` or `down` may come before a poll has seen the container.
+            names &= {n for n, item in poller.services.items() if not item.record.spec.is_stopped}
+        return names
 
     async def _wait_for_end(self, poller: ExitPoller, interrupted: asyncio.Event) -> None:
         clock, monitored = self._client.clock, self._policy.monitored
