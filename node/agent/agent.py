@@ -173,10 +173,8 @@ class Agent:
         self.pull_progress_by_image: dict[str, PullProgress] = {}
         self.volumes_changed = ChangeSignal()
         self.damaged = DamagedContainers(parts.runtime, parts.disk.path, clock, parts.log)
-        self.volume_remover = VolumeRemover(
-            *(parts.runtime, self.tasks, parts.log),
-            *(self.volumes_changed.notify, self.remove_kept_containers),
-        )
+        notify, make_way = self.volumes_changed.notify, self.remove_kept_containers
+        self.volume_remover = VolumeRemover(parts.runtime, self.tasks, parts.log, notify, make_way)
         self.volume_keeping = VolumeKeeping(
             parts.runtime, parts.disk.path, self.volumes_changed, parts.log
         )

@@ -114,6 +114,14 @@ class ContainerTracker:
     ) -> None:
         """Bring the tasks' states up to date with the engine's containers."""
         assert self._agent.cluster_id is not None
+        if self._agent.damaged.is_list_lost:
+            current = frozenset(state.container_id for state in self._tasks.states.values())
+            listed = await self._call_with_retry(
+                partial(self._runtime.list_containers, but=current)
+            )
+            await self._agent.damaged.replace_lost_list(
+                item for item in self._filter_task_containers(listed) if not item.is_alive
+            )
         running = await self._call_with_retry(self._runtime.list_running_health)
         unchanged = self._list_unchanged_container_ids(running)
         abandoned_ids = self._agent.damaged.abandoned_ids

@@ -31,6 +31,8 @@ from dray.node.system.files import lock_directory, make_directory, read_file
 from dray.utils.atomic_files import write_file
 
 _BOOT_ID_PATH: Final = Path("/proc/sys/kernel/random/boot_id")
+# The leader and the containers' labels have their content too, so a bad sector stops no daemon.
+_REPLACEABLE_FILES: Final = ("assignment.json", "tasks.json")
 _RETURN_PATHS_FILE: Final = "return-paths"  # earlier releases reject new fields in network.json
 _Value = TypeVar("_Value")
 
@@ -159,10 +161,13 @@ class DataDirectory:
             return Identity(config.record.node_id, 0, config.record.cluster_id)
 
     def _read_and_decode(self, name: str, unpack: Callable[[bytes], _Value]) -> _Value | None:
-        data = read_file(self.path / name)
+        data = None
         try:
+            data = read_file(self.path / name)
             return None if data is None else unpack(data)
         except FailedPrecondition as error:
+            if data is None and name not in _REPLACEABLE_FILES:
+                raise
             self._quarantine_file(name, error)
             return None
 

@@ -45,12 +45,19 @@ class _Abandoned:
     volumes: list[str]
 
 
+def _describe(container: Container, cause: str) -> _Abandoned:
+    assert container.identity is not None, container
+    slot, volumes = container.identity.slot, [source for _, source in container.mount_sources]
+    return _Abandoned(container.name, cause, slot.project, slot.service, volumes)
+
+
 class DamagedContainers:
     """The node's abandoned containers, and the objects for which its engine keeps failing.
 
     Attributes:
         reported: Both, for the leader.
         changed: Sent when `reported` changes.
+        is_list_lost: Call `replace_lost_list` before any container is removed.
     """
 
     def __init__(self, runtime: Runtime, directory: Path, clock: Clock, log: Logger) -> None:
@@ -63,6 +70,7 @@ class DamagedContainers:
         self._write_lock = asyncio.Lock()
         self.reported: tuple[DamagedObject, ...] = ()
         self.changed = ChangeSignal()
+        self.is_list_lost = False
 
     @property
     def abandoned_ids(self) -> frozenset[str]:
@@ -75,12 +83,22 @@ class DamagedContainers:
         return next((item.cause for key, item in entries if reference in (key, item.name)), "")
 
     async def load(self) -> None:
-        """Read the stored verdicts. Without them, the engine's own errors still protect most."""
+        """Read the stored verdicts; if that fails, `is_list_lost` stays set."""
+        self.is_list_lost = True
         errors = (DrayError, ValueError, TypeError, AttributeError)
         with log_failure(self._log, "list of abandoned containers unreadable", *errors):
             data = await asyncio.to_thread(read_file, self._path)
             stored = json.loads(data or b"{}")
             self._abandoned = {key: _Abandoned(**fields) for key, fields in stored.items()}
+            self.is_list_lost = False
+
+    async def replace_lost_list(self, leftovers: Iterable[Container]) -> None:
+        """Abandon the stopped containers of no task: any of them may have been on the list."""
+        cause = "it may have been given up earlier, but the node's list of those is unreadable"
+        self._abandoned |= {item.container_id: _describe(item, cause) for item in leftovers}
+        with log_failure(self._log, "list of abandoned containers not stored", DrayError):
+            await self._update({})  # otherwise the next daemon finds it unreadable too
+        self.is_list_lost = False
 
     async def abandon(self, container: Container, cause: str) -> None:
         """Give up a task's container for good.
@@ -88,12 +106,9 @@ class DamagedContainers:
         Raises:
             DrayError: It may still run, or the verdict cannot be stored.
         """
-        assert container.identity is not None, container
         if container.is_alive:
             raise Unavailable(f"waits until container {container.name} has ended: {cause}")
-        slot, volumes = container.identity.slot, [source for _, source in container.mount_sources]
-        entry = _Abandoned(container.name, cause, slot.project, slot.service, volumes)
-        await self._update({container.container_id: entry})
+        await self._update({container.container_id: _describe(container, cause)})
         self._log.warning("container abandoned", container=container.name, reason=cause)
 
     def list_users(self, volume: str) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import sys
@@ -30,7 +31,9 @@ def update_health_url(directory: Path, port: int, *, is_passing: bool | None) ->
     make_directory(directory / str(port))
     written = read_file(path)
     if is_passing is None:
-        is_passing = bool(written and json.loads(written)["is_passing"])
+        is_passing = False
+        with contextlib.suppress(ValueError, KeyError, TypeError):  # a damaged file counts as none
+            is_passing = bool(written and json.loads(written)["is_passing"])
     if (verdict := json.dumps({"port": port, "is_passing": is_passing}).encode()) != written:
         write_file(path, verdict, is_lasting=False)
     try:

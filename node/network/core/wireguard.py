@@ -18,6 +18,7 @@ from typing import Final
 
 from dray.addresses import HostPort
 from dray.cluster.ports import TUNNEL_PORT, WIREGUARD_PORTS
+from dray.errors import PeerMisbehaved
 from dray.model import NO_KEY, NetworkEncryption
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.core.mesh.layout import (
@@ -114,7 +115,19 @@ class ObservedWireGuard:
 
 
 def parse_wireguard_dump(text: str) -> WireGuardInterface:
-    """Parse the output of `wg show NAME dump`."""
+    """Parse the output of `wg show NAME dump`.
+
+    Raises:
+        PeerMisbehaved: It is incomplete.
+    """
+    try:
+        return _parse_dump(text)
+    except (ValueError, IndexError):
+        # Its first line has the private key.
+        raise PeerMisbehaved("`wg show` printed an incomplete dump") from None
+
+
+def _parse_dump(text: str) -> WireGuardInterface:
     (_, public_key, port, *_), *peers = (line.split("\t") for line in text.splitlines())
     endpoints = {}
     for key, _, endpoint, *_ in peers:

@@ -564,7 +564,7 @@ class DockerRuntime:
         try:
             async with asyncio.timeout(2 * self._client.overdue_s):
                 return await self._inspect_or_list(entry["Id"])
-        except (TimeoutError, DeadlineExceeded):
+        except (TimeoutError, DeadlineExceeded):  # it is reported as damaged
             return container_from_list_entry(entry, "the Docker Engine does not respond")
 
     async def list_container_ids(self, cluster_id: ClusterId) -> frozenset[str]:

@@ -162,7 +162,7 @@ class EngineClient:
             limit = f"{RESPONSE_BYTES_MAX // 2**20} MiB"
             raise EngineFailed(f"the Docker Engine's response is larger than {limit}")
         is_json = bool(content) and "json" in response.headers.get("content-type", "")
-        with contextlib.suppress(ValueError):
+        with contextlib.suppress(ValueError):  # it is malformed, which is raised below
             if route.accepts(result := json.loads(content) if is_json else None):
                 return result
         raise EngineFailed("the Docker Engine sent a malformed response")

@@ -140,12 +140,9 @@ class EventHub:
         try:
             while line := await stream.read_line():
                 try:
-                    message = json.loads(line)
-                except ValueError as err:
-                    raise PeerMisbehaved(
-                        "the Docker Engine sent an event that is not JSON"
-                    ) from err
-                event = event_from_json(message)
+                    event = event_from_json(json.loads(line))
+                except (ValueError, KeyError, TypeError, AttributeError) as err:
+                    raise PeerMisbehaved("the Docker Engine sent a malformed event") from err
                 if event is not None:
                     if event.kind is RuntimeEventKind.OOM:
                         self._record_oom_kill(event.container_id)

@@ -345,6 +345,8 @@ class ImagePuller:
                 message = json.loads(line)
             except ValueError as err:
                 raise PeerMisbehaved("the Docker Engine sent progress that is not JSON") from err
+            if not isinstance(message, dict):
+                raise PeerMisbehaved("the Docker Engine sent malformed progress")
             if problem := extract_stream_error(message):
                 return classify_pull_error(0, problem)
             if (progress := layers.update(message)) is not None:

@@ -147,7 +147,7 @@ class PauseRegistry:
             thaw_recorded(str(path.with_suffix("")))
         pauses = []
         for path in self._list_thawed_records():
-            with contextlib.suppress(ValueError):  # a power cut has truncated it
+            with contextlib.suppress(ValueError, OSError):  # a power cut has damaged it
                 stored = json.loads(path.read_bytes())
                 details = (stored[key] for key in ("container_ids", "projects", "started_unix_s"))
                 pause = Pause(str(path.with_suffix("")), *details)

@@ -64,7 +64,7 @@ async def inspect_without_waiting(runtime: Runtime, container_id: str) -> Contai
     """Like `Runtime.inspect`, but while the engine fails, /proc describes one that runs."""
     try:
         return await runtime.failures.ask_briefly(runtime.inspect(container_id))
-    except Unavailable:
+    except Unavailable:  # the runtime has recorded it
         running = await asyncio.to_thread(_find_running, container_id)
     return running or await runtime.inspect(container_id)
 

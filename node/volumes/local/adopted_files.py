@@ -44,7 +44,11 @@ def refresh_unused_copy(record: Path) -> None:
     """Copy a file again if it has changed and its copy has not; later calls do nothing."""
     if not record.exists():
         return
-    source, source_version, target, target_version = json.loads(record.read_bytes())
+    try:
+        source, source_version, target, target_version = json.loads(record.read_bytes())
+    except (ValueError, TypeError):  # nothing proves that the copy is unchanged, so it stays
+        record.unlink()
+        return
     has_source_changed = read_file_version(source) not in ([], source_version)
     if has_source_changed and read_file_version(target) == target_version:
         _copy(source, target)

@@ -13,13 +13,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Final, ParamSpec, TypeVar
 
-from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
+from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, ResourceExhausted
 from dray.machine.os_release import describe_remedy
 from dray.node.transfer.channel import PIECE_BYTES_MAX
 from dray.utils.priority import wrap_as_helper
 from dray.utils.processes import Worker
 
 FULL_HINT: Final = "delete files in its volumes, free space on its disk, or raise its --pool-size"
+STALL_TIMEOUT_S: Final = 900.0  # `btrfs send` is silent while it compares millions of files
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
@@ -61,6 +62,22 @@ def find_program(name: str) -> str:
     )
 
 
+async def limit_stall(step: Awaitable[_T], program: str) -> _T:
+    """Wait for a program to read, write or exit.
+
+    Raises:
+        DeadlineExceeded: It hangs, as on a dying disk.
+    """
+    try:
+        async with asyncio.timeout(STALL_TIMEOUT_S):
+            return await step
+    except TimeoutError:
+        raise DeadlineExceeded(
+            f"{program} has made no progress for {STALL_TIMEOUT_S:g} s",
+            hint="check the node's disk",
+        ) from None
+
+
 @contextlib.asynccontextmanager
 async def run_helper(name: str, *arguments: str, is_bulk: bool = False) -> AsyncIterator[Worker]:
     """Run a program, and wait for it when the block ends; if the block fails it is killed.
@@ -84,7 +101,7 @@ async def run_helper(name: str, *arguments: str, is_bulk: bool = False) -> Async
         raise FailedPrecondition(f"cannot start {name}: {error.strerror}") from error
     async with worker:
         yield worker
-        result = await worker.finish()
+        result = await limit_stall(worker.finish(), name)
     lines = result.errors.splitlines()
     if result.status:
         causes = [line.removeprefix("ERROR: ") for line in lines if line.startswith("ERROR: ")]

@@ -44,9 +44,11 @@ class EngineVolumes:
         The engine knows of a Docker volume that a user has removed or replaced. While it fails,
         the pool's record decides, so that replication and backups go on.
         """
+        ask = self._runtime.failures.ask_briefly
         try:
-            volume = await self._runtime.failures.ask_briefly(self._runtime.find_volume(name))
-        except Unavailable:
+            volume = await ask(self._runtime.find_volume(name))
+            volume = volume or (await ask(self.list_pooled())).get(name)  # it may be damaged
+        except Unavailable:  # the runtime has recorded it
             owner = await call(read_settled_owner, self._pool, name)
             return owner.project if owner else None
         if volume is None or not self.is_pooled(volume):

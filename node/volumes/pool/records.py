@@ -6,9 +6,11 @@ import contextlib
 import enum
 import json
 import os
+from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+from dray.errors import FailedPrecondition
 from dray.node.volumes.pool import btrfs
 from dray.node.volumes.pool.pool import Pool
 from dray.utils.atomic_files import write_file
@@ -70,9 +72,22 @@ def read_owner(pool: Pool, name: str) -> Owner | None:
     """Return the owner of a volume's writable copy; None: there is no copy."""
     if not pool.get_subvolume(name).exists():
         return None
-    with contextlib.suppress(FileNotFoundError):
-        return Owner(**json.loads((pool.root / "owners" / name).read_bytes()))
+    path = pool.root / "owners" / name
+    with contextlib.suppress(FileNotFoundError), _explain_damage(path):
+        return Owner(**json.loads(path.read_bytes()))
     return Owner()
+
+
+@contextlib.contextmanager
+def _explain_damage(path: Path) -> Iterator[None]:
+    """Fail for this volume alone. No guess is safe: the record decides which data is kept."""
+    try:
+        yield
+    except (ValueError, KeyError, TypeError) as error:
+        raise FailedPrecondition(
+            f"the record {path} is damaged",
+            hint="check the node's disk; the volume's data is left as it is",
+        ) from error
 
 
 def read_settled_owner(pool: Pool, name: str) -> Owner | None:
@@ -99,8 +114,9 @@ def list_changes(pool: Pool) -> list[str]:
 
 def read_change(pool: Pool, name: str) -> Change | None:
     """Return the unfinished change of a volume."""
-    with contextlib.suppress(FileNotFoundError):
-        fields = json.loads((_get_directory(pool) / name).read_bytes())
+    path = _get_directory(pool) / name
+    with contextlib.suppress(FileNotFoundError), _explain_damage(path):
+        fields = json.loads(path.read_bytes())
         return Change(**fields | {"kind": ChangeKind(fields["kind"])})
     return None
 

@@ -17,7 +17,7 @@ from dray.node.runtime.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJEC
 from dray.node.runtime.interface import Runtime
 from dray.node.volumes.capture.mounts import read_mounts
 from dray.node.volumes.pool import btrfs, records
-from dray.node.volumes.pool.blocking import call, run_helper, run_to_end
+from dray.node.volumes.pool.blocking import call, limit_stall, run_helper, run_to_end
 from dray.node.volumes.pool.engine_volumes import EngineVolumes
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import Change, ChangeKind, Owner
@@ -198,7 +198,7 @@ class Replacements:
             arguments = ("send", "--no-data", "-p", str(snapshot), str(staging / "now"))
             async with run_helper("btrfs", *arguments) as process:
                 start = b""
-                while piece := await process.stdout.read(_STREAM_START_BYTES):
+                while piece := await limit_stall(process.stdout.read(_STREAM_START_BYTES), "btrfs"):
                     start = (start + piece)[:_STREAM_START_BYTES]
         return btrfs.is_empty_difference(start)
 

@@ -35,7 +35,7 @@ from dray.node.volumes.capture.coordinator import PausedStep
 from dray.node.volumes.capture.freezer import start_freezer
 from dray.node.volumes.capture.writers import find_pool_writers
 from dray.node.volumes.pool import btrfs
-from dray.node.volumes.pool.blocking import call, measure_held, run_helper
+from dray.node.volumes.pool.blocking import call, limit_stall, measure_held, run_helper
 from dray.node.volumes.pool.pool import SNAPSHOT_RECORD, Pool
 from dray.utils.atomic_files import write_file
 
@@ -133,7 +133,7 @@ class Snapshots:
             async with run_helper(
                 "btrfs", "send", *options, str(path), is_bulk=not parents
             ) as process:
-                while piece := await process.stdout.read(PIECE_BYTES_MAX):
+                while piece := await limit_stall(process.stdout.read(PIECE_BYTES_MAX), "btrfs"):
                     await write(piece)
 
     async def receive(
@@ -158,7 +158,7 @@ class Snapshots:
                 async for piece in stream:
                     try:
                         process.stdin.write(piece)
-                        await process.stdin.drain()
+                        await limit_stall(process.stdin.drain(), "btrfs")
                     except ConnectionError:  # it reports the cause
                         break
                     unchecked_bytes += len(piece)
@@ -245,7 +245,8 @@ def _read_records(directory: Path) -> dict[str, SnapshotRecord]:
     records = {}
     with contextlib.suppress(FileNotFoundError):
         for path in directory.iterdir():
-            with contextlib.suppress(FileNotFoundError):  # it is being removed
+            # It is being removed, or its record is damaged; the next round sends another one.
+            with contextlib.suppress(FileNotFoundError, ValueError, TypeError):
                 records[path.name] = SnapshotRecord(
                     **json.loads((path / SNAPSHOT_RECORD).read_bytes())
                 )

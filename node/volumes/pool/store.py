@@ -325,7 +325,14 @@ class ReplicaStore:
         if not names:
             writable = await call(os.listdir, self._pool.root / "volumes")
             names = sorted({*writable, *await self._snapshots.list_names()})
-        owners = {name: await call(records.read_owner, self._pool, name) for name in names}
+        owners: dict[str, records.Owner | None] = {}
+        for name in names:
+            try:
+                owners[name] = await call(records.read_owner, self._pool, name)
+            except FailedPrecondition:
+                if named:
+                    raise
+                owners[name] = records.Owner()  # one damaged record must not hide all volumes
         pooled = await self._list_pooled(names) if any(owners.values()) else set()
         stored = {name: await self._snapshots.read_records(name) for name in names}
         now = await call(read_boot_id), self._clock.boottime_s(), self._clock.unix_s()
@@ -351,7 +358,7 @@ class ReplicaStore:
         """Return the pool's Docker volumes; while the engine fails, those it should have."""
         try:
             return set(await self._runtime.failures.ask_briefly(self._engine.list_pooled()))
-        except Unavailable:
+        except Unavailable:  # the runtime has recorded it
             return set(names).difference(await call(records.list_changes, self._pool))
 
     async def _wait_for_engine(self, names: Collection[str]) -> None:

@@ -130,22 +130,24 @@ async def test_subscribing_to_an_unreachable_engine_fails() -> None:
         assert await listener.next() == event("a")
 
 
-async def test_invalid_json_reopens_the_stream() -> None:
-    """What is not JSON ends the stream, which is opened again."""
+@pytest.mark.parametrize("data", [b"nonsense", b"[]", b'{"Type": "container", "Action": "die"}'])
+async def test_a_malformed_event_reopens_the_stream(data: bytes) -> None:
+    """It ends the stream, which is opened again."""
     engine = Engine()
     async with engine.hub.listen() as listener:
-        engine.reader.feed_data(b"nonsense\n")
+        engine.reader.feed_data(data + b"\n")
         found = await listener.next()
         assert found is not None
         assert found.kind is RuntimeEventKind.RECONNECTED
 
 
-async def test_a_reader_exception_reaches_the_listeners() -> None:
+async def test_a_reader_exception_reaches_the_listeners(monkeypatch) -> None:
     """An event that breaks the reader is not swallowed: who listens gets the error."""
     engine = Engine()
     async with engine.hub.listen() as listener:
-        engine.reader.feed_data(b'{"Type": "container", "Action": "die"}\n')
-        with pytest.raises(KeyError):
+        monkeypatch.setattr("dray.node.runtime.docker.events.event_from_json", lambda _: 1 / 0)
+        engine.reader.feed_data(line("a"))
+        with pytest.raises(ZeroDivisionError):
             await listener.next()
 
 

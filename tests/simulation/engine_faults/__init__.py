@@ -1,0 +1,1 @@
+"""A node with the real Docker adapter, on an engine that fails for one call."""
