@@ -61,14 +61,14 @@ _ERROR_PATTERNS: Final[tuple[tuple[str, RefusalKind, bool], ...]] = (
         RefusalKind.INVALID,
         False,
     ),
-    (
-        r"while mounting volume|mount local volume|volumedriver\.|error mounting \"|mount source"
-        r"|logging driver|running (\w+ )?hook|nvidia|cgroup|external connectivity|iptables"
-        r"|endpoint|sandbox|containerd\.sock|ttrpc|context deadline|cannot allocate memory"
-        r"|resource temporarily unavailable|too many open files|apparmor|selinux",
-        RefusalKind.HOST_FAILED,
-        False,
-    ),
+)
+# A new container would fail too. It would not on a stale endpoint, which has the old one's name.
+_HOST_FAILURE_PATTERN: Final = re.compile(
+    r"while mounting volume|mount local volume|volumedriver\.|error mounting \"|mount source"
+    r"|logging driver|running (\w+ )?hook|nvidia|cgroup|external connectivity|iptables"
+    r"|endpoint(?! with name)|sandbox|containerd\.sock|ttrpc|context deadline|apparmor|selinux"
+    r"|cannot allocate memory|resource temporarily unavailable|too many open files",
+    re.IGNORECASE,
 )
 
 # Before a registry's status.
@@ -143,7 +143,10 @@ def classify_engine_error(status: int, message: str, *, container_id: str = "") 
         return Refused(RefusalKind.NOT_FOUND if is_own else RefusalKind.NETWORK_MISSING, text)
     if "is marked for removal" in message:
         return Refused(RefusalKind.NOT_FOUND, text)
-    return Refused(RefusalKind.INVALID if status == _HTTP_BAD_REQUEST else RefusalKind.OTHER, text)
+    if status == _HTTP_BAD_REQUEST:
+        return Refused(RefusalKind.INVALID, text)
+    is_host = _HOST_FAILURE_PATTERN.search(message)
+    return Refused(RefusalKind.HOST_FAILED if is_host else RefusalKind.OTHER, text)
 
 
 def classify_pull_error(status: int, message: str) -> Refused:

@@ -176,3 +176,16 @@ def test_the_cause_of_a_failed_start_comes_first() -> None:
     cause = 'exec: "htpd": executable file not found in $PATH'
     message = f"failed to create task for container: {START}error during container init: {cause}"
     assert classify_engine_error(400, f"{message}: unknown").message == cause
+
+
+@pytest.mark.parametrize(
+    ("status", "message", "kind"),
+    [
+        (500, "error while mounting volume '/v': connection timed out", RefusalKind.HOST_FAILED),
+        (403, "endpoint with name web already exists in network dray", RefusalKind.OTHER),
+        (400, "invalid endpoint settings", RefusalKind.INVALID),
+    ],
+)
+def test_a_failure_of_the_host_is_told_from_one_of_the_container(status, message, kind) -> None:
+    """Only for the second does a task get a new container."""
+    assert classify_engine_error(status, message).kind is kind
