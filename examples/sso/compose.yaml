@@ -19,7 +19,7 @@ services:
           forward_auth: *login
 
   auth:
-    image: quay.io/oauth2-proxy/oauth2-proxy:v7.15.1
+    image: ${OAUTH2_PROXY_IMAGE:?name an image of oauth2-proxy 7}
     restart: unless-stopped
     command:
       - --http-address=0.0.0.0:4180

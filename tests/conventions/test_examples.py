@@ -27,8 +27,9 @@ def test_an_example_loads_without_warnings(
 ) -> None:
     """`dray config --check` reports nothing that is refused, ignored or risky."""
     files = ["-f", str(project / "compose.yaml"), "--env-file", str(env_file)]
-    secrets = dict.fromkeys(("DB_PASSWORD", "CLIENT_SECRET", "COOKIE_SECRET"), "example")
-    status = main(["config", "--check", *files], {"HOME": str(tmp_path), **secrets})
+    names = ("DB_PASSWORD", "CLIENT_SECRET", "COOKIE_SECRET", "OAUTH2_PROXY_IMAGE")
+    variables = dict.fromkeys(names, "example")
+    status = main(["config", "--check", *files], {"HOME": str(tmp_path), **variables})
     assert (status, capsys.readouterr().err) == (0, "")
 
 
