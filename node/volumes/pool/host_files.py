@@ -116,7 +116,7 @@ def _is_equal(path: str, status: os.stat_result, twin: str) -> bool:
             return False
         is_file = stat.S_ISREG(status.st_mode)
         return filecmp.cmp(path, twin, shallow=False) if is_file else stat.S_ISDIR(status.st_mode)
-    except OSError:
+    except OSError:  # what cannot be compared counts as an edit, and is kept
         return False
 
 
