@@ -95,6 +95,7 @@ async def _remove_project_or_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str], local: Loaded | None
 ) -> ExitCode:
     from dray.cli.base.connection import open_client
+    from dray.cli.workflows.compose.other_repository import confirm_repository
     from dray.cli.workflows.storage.cleanup import note_kept_anonymous_volumes
     from dray.cli.workflows.wait.pre_stop_failures import HookWatch
     from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
@@ -102,6 +103,7 @@ async def _remove_project_or_services(
 
     write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
     async with open_client(context) as client:
+        await confirm_repository(client, args, context, project, deletes_volumes=args.volumes)
         selection, flags = None, ""
         if local is not None:
             deployed = select_services(project, await fetch_services(client, project), names, local)

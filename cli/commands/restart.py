@@ -65,6 +65,7 @@ async def _restart_services(
 
     from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
+    from dray.cli.workflows.compose.other_repository import confirm_repository
     from dray.cli.workflows.services.databases import confirm_deleted_databases
     from dray.cli.workflows.services.restart import write_restart
     from dray.cli.workflows.wait.converged import report_changes_and_wait
@@ -73,6 +74,7 @@ async def _restart_services(
 
     write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
     async with open_client(context) as client:
+        await confirm_repository(client, args, context, project)
         deployed = await fetch_services(client, project)
         local = None
         if not names or set(names) - deployed.keys():  # otherwise it would change nothing

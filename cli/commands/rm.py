@@ -37,8 +37,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Ask, then remove the services, and wait until their containers are gone."""
     from dray.cli.terminal.confirm import ask_yes_no
+    from dray.cli.workflows.compose.other_repository import confirm_repository
 
     project, names = parse_services(args.services, args, context)
+    context.call(
+        lambda client: confirm_repository(
+            client, args, context, project, deletes_volumes=args.volumes
+        )
+    )
     names = context.call(lambda client: _select_removable(client, args, context, project, names))
     if not names:
         context.warn("no stopped containers")

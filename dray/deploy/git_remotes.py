@@ -8,6 +8,7 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Sequence
+from pathlib import PurePosixPath
 from typing import Final
 
 from dray.compose import FileSystem
@@ -20,6 +21,12 @@ _URL_LINE_PATTERN: Final = re.compile(r'url\s*=\s*(?:"(.*)"|([^#;]*))', re.IGNOR
 # Where hosting services spell one repository differently for the two protocols.
 _HOST_PREFIX_PATTERN: Final = re.compile(r"^(?:ssh|altssh|www)\.(?=.+\.)")
 _PATH_EXTRAS_PATTERN: Final = re.compile(r"^(?:v3|scm)/|(?<=/)_git/|/?\.git$")
+
+
+def find_checkout(directory: str, files: FileSystem) -> str:
+    """Return the top of the git checkout that has a directory; empty: there is none."""
+    ancestors = (PurePosixPath(directory), *PurePosixPath(directory).parents)
+    return next((str(path) for path in ancestors if files.exists(str(path / ".git"))), "")
 
 
 def read_remotes(root: str, files: FileSystem) -> tuple[str, ...]:

@@ -11,7 +11,7 @@ from typing import Final
 from dray.compose import FileSystem, LoadRequest
 from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.deploy.files import DEFAULT_FILE_NAMES, PIPE_PATH_PREFIXES
-from dray.deploy.git_remotes import are_same_repository, read_remotes
+from dray.deploy.git_remotes import are_same_repository, find_checkout, read_remotes
 from dray.model import ProjectSource
 
 _PART_BYTES_MAX: Final = SOURCE_BYTES_MAX // 3
@@ -22,8 +22,7 @@ _PATH_OVERHEAD_BYTES: Final = 3  # protobuf's tag and length
 def build_source(request: LoadRequest, files: FileSystem) -> ProjectSource:
     """Return the source of the project that a request loads."""
     directory = request.project_directory or os.path.dirname(request.files[0])
-    ancestors = (PurePosixPath(directory), *PurePosixPath(directory).parents)
-    root = next((str(path) for path in ancestors if files.exists(str(path / ".git"))), None)
+    root = find_checkout(directory, files)
 
     def name_file(path: str) -> str:
         if path.startswith(PIPE_PATH_PREFIXES):

@@ -45,6 +45,7 @@ async def stop_services(
         is_command: It is `dray stop` itself, which may ask, and compares with the Compose file.
     """
     from dray.cli.base.connection import open_client
+    from dray.cli.workflows.compose.other_repository import confirm_repository
     from dray.cli.workflows.services.databases import confirm_deleted_databases
     from dray.cli.workflows.wait.converged import report_changes_and_wait
     from dray.cli.workflows.wait.pre_stop_failures import HookWatch
@@ -53,6 +54,8 @@ async def stop_services(
 
     write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
     async with open_client(context) as client:
+        if is_command:
+            await confirm_repository(client, args, context, project)
         runs, others = await _split_run_and_service_names(client, context, project, names)
         deployed = await fetch_services(client, project)
         local = None
