@@ -29,7 +29,7 @@ from dray.errors import FailedPrecondition, Unimplemented
 from dray.images import names_registry, registry_of
 from dray.model import PullPolicy
 from dray.utils.programs import run_program
-from dray.views import ImageFetch
+from dray.views import ImageFetch, RolloutState
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from dray.deploy.options import DeployOutput
     from dray.model import ServiceSpec
 
+_ROLLBACK_STATES: Final = (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK)
 _OLD_CLUSTER_HINT: Final = "run `dray cluster upgrade`, or deploy with `dray up --pull`"
 
 
@@ -75,7 +76,7 @@ class PullResult:
     Attributes:
         current_digest: The image that the service has, or had before a `down`; empty: unknown.
         newest_digest: The image that its next deployment gets after the pull; empty: unknown.
-        reason: Why it was skipped, or has failed.
+        reason: Why it was skipped or has failed, or why the service does not run the newest image.
     """
 
     service: str
@@ -111,6 +112,7 @@ async def pull_images(
     credentials = await asyncio.to_thread(
         read_registry_credentials, registries, environment, output.warn
     )
+    restored = await _fetch_restored_digests(client, project.name) if deployed else {}
     pull = _Pull(
         client, loaded, options, output, deployed, ProjectTags(pins, deployed), credentials
     )
@@ -118,7 +120,30 @@ async def pull_images(
     if not options.dry_run:
         results = await pull.fetch_images(results)
         await pull.store_tags(results)
+    results = [_correct_for_rollback(result, restored.get(result.service)) for result in results]
     return sorted(results, key=lambda result: result.service)
+
+
+async def _fetch_restored_digests(client: Client, project: str) -> dict[str, str]:
+    """Return the images of the services that run an earlier revision after a rollback."""
+    digests = {}
+    for service in (await client.list_services(project)).services:
+        name, rollout = service.record.spec.name, service.rollout
+        is_own = rollout is not None and rollout.to_revision == service.record.revision
+        if rollout and is_own and rollout.state in _ROLLBACK_STATES:
+            for record in (await client.list_revisions(project, name)).revisions:
+                if record.revision == rollout.from_revision and record.spec.image_pin:
+                    digests[name] = record.spec.image_pin.digest
+    return digests
+
+
+def _correct_for_rollback(result: PullResult, restored: str | None) -> PullResult:
+    """Return a result that compares with the image that runs, not with the one that has failed."""
+    if not (restored and result.newest_digest) or restored == result.current_digest:
+        return result
+    if result.status is PullStatus.CURRENT:
+        result = replace(result, status=PullStatus.MOVED, reason="the update to it was rolled back")
+    return replace(result, current_digest=restored)
 
 
 class _Pull:
@@ -186,7 +211,10 @@ class _Pull:
         status = PullStatus.CURRENT if current == newest else PullStatus.MOVED
         if not current and service.name not in self._deployed:
             status = PullStatus.NEW
-        return PullResult(service.name, _get_reference(service), status, current, newest)
+        waiting = self._tags.find_next_pin(service)
+        is_pulled = status is PullStatus.MOVED and waiting is not None and waiting.digest == newest
+        reason = "it is pulled, so the next deployment uses it" if is_pulled else ""
+        return PullResult(service.name, _get_reference(service), status, current, newest, reason)
 
     def _find_current_digest(
         self, service: ServiceSpec, newest: str, evidence: ImageLookupResults

@@ -30,6 +30,7 @@ from dray.scheduler.commands.core.rules.image_pins import with_image_pins
 from dray.scheduler.commands.core.rules.quotas import check_quota
 from dray.scheduler.commands.core.rules.revision_files import choose_files
 from dray.scheduler.commands.core.rules.writers import check_database_servers
+from dray.scheduler.commands.core.tag_pins import follow_service_changes
 from dray.scheduler.planning.jobs.runs import (
     apply_run_options,
     build_run_service,
@@ -93,6 +94,9 @@ def run_service(
         operations.append(Put(PUBLISHED_PORTS_GUARD_KEY, project.encode()))
         compares.append(_compare_unchanged(snapshot, PUBLISHED_PORTS_GUARD_KEY))
     compares.append(_compare_unchanged(snapshot, service_key(key)))
+    tags = follow_service_changes(snapshot, project, {key: run_record})  # it may not be deployed
+    compares += tags.compares
+    operations += tags.operations
     reply = RunServiceResponse(run=run_record.spec.name, number=run.number)
     return Draft(tuple(compares), tuple(operations), after, reply, project)
 

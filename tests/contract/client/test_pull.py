@@ -14,14 +14,17 @@ from dray.compose.mounts.mount_plan import ClusterFacts
 from dray.deploy.images import node_tags
 from dray.errors import InvalidRequest, NotFound, RevisionConflict
 from dray.images import full_name
+from dray.model import ImagePin
 from dray.names import RequestId
 from dray.scheduler.commands.core import tag_pins
-from dray.scheduler.store.core.keys import project_key
-from dray.scheduler.store.interface import Delete
-from dray.views import ImageInfo
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import project_key, rollout_key
+from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.interface import Delete, Put
+from dray.views import ImageInfo, RolloutState, RunOptions
 from tests.contract.client.commands import dray, run_command
 from tests.contract.client.rig import FakeRelay, cluster, project_of, running, with_nodes
-from tests.support.builders import a_service, a_slot, a_task, node_id
+from tests.support.builders import a_key, a_service, a_slot, a_task, node_id
 
 TAG = "example.com/app:latest"
 ONE, TWO, THREE = (f"sha256:{digit * 64}" for digit in "123")
@@ -276,3 +279,33 @@ async def test_the_clusters_own_deployments_follow_the_same_tags(tmp_path, door)
         assert await apply() == [ONE]
         await shop.client.set_tag_pins("shop", {"example.com/app": THREE})
         assert await apply() == [THREE]
+
+
+async def test_a_run_of_a_service_that_is_not_deployed_keeps_its_tag(tmp_path):
+    """Migrations and backup tools live in profiles."""
+    async with deployed_shop(tmp_path) as shop:
+        tool = replace(a_service("tool", image="job:1"), image_pin=ImagePin(ONE))
+        await shop.client.run_service("shop", "tool", options=RunOptions(spec=tool))
+        shop.registry["job:1"] = TWO
+        await shop.write({"tool": {"image": "job:1"}})
+        await shop.run("up", "-d")
+        assert shop.made.first.mirror.snapshot.services[a_key("tool")].spec.image_pin.digest == ONE
+
+
+async def test_a_dry_run_tells_a_waiting_pull_from_a_rolled_back_one(tmp_path):
+    """In neither case does the service run what its tag names."""
+
+    async def read_row():
+        out, _ = await shop.run("pull", "--dry-run", "web")
+        return " ".join(out.splitlines()[1].split()[2:])
+
+    async with deployed_shop(tmp_path) as shop:
+        moved = "111111111111 222222222222 moved"
+        assert await read_row() == moved
+        await shop.run("pull")
+        assert await read_row() == f"{moved}: it is pulled, so the next deployment uses it"
+        await shop.up()
+        assert await read_row() == "222222222222 222222222222 current"
+        verdict = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, 1, 2)
+        await shop.made.write(Put(rollout_key(a_key("web")), encode(verdict)))
+        assert await read_row() == f"{moved}: the update to it was rolled back"
