@@ -107,6 +107,12 @@ class NoticeKind(enum.Enum):
         "ones get the usual ones; if these modes are intended, run `chmod -x` on the Compose file",
         "note",
     )
+    STRICT_UMASK = _Style(
+        Importance.ADVICE,
+        "this checkout has umask {names}, so read-only files keep the wider modes that are "
+        "deployed; to make one private, declare it under `secrets:`",
+        "note",
+    )
     MISSING_FILE = _Style(
         Importance.ADVICE, "missing, so created as directories despite their names: {names}"
     )

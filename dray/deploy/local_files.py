@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
-from dray.cluster.directories import PLACEHOLDER_FILE_NAMES
+from dray.cluster.directories import PLACEHOLDER_FILE_NAMES, SHARED_WRITE_BITS
 from dray.cluster.litter import is_litter
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.mounts.directory_plan import (
@@ -35,7 +35,13 @@ from dray.compose.mounts.local_mounts import (
 from dray.compose.mounts.mount_plan import ClusterFacts, iter_bind_mounts, plan_mounts
 from dray.compose.mounts.places import PLACE_NAMES, record_places
 from dray.convert.wire import CONTENT_BYTES_MAX
-from dray.deploy.directories.modes import find_uniform_mode, guess_mode, is_mode_unknown
+from dray.deploy.directories.modes import (
+    find_strict_umask,
+    find_uniform_mode,
+    guess_mode,
+    is_mode_unknown,
+    is_only_masked,
+)
 from dray.deploy.directories.owners import settle_copy_owners
 from dray.deploy.mount_notes import list_mount_notes
 from dray.deploy.trusted_ranges import check_trusted_ranges
@@ -159,10 +165,10 @@ def _has_only_files(directory: str, is_ignored: _NameFilter) -> bool:
 
 
 def _build_reader(
-    directory: str, cluster: ClusterFacts, uniform_mode: int
+    directory: str, cluster: ClusterFacts, uniform_mode: int, umask: int
 ) -> Callable[[str], MountSource]:
     """Return how to read mount sources; without real modes, a copy keeps its deployed one."""
-    if not uniform_mode:
+    if not (uniform_mode or umask):
         return functools.partial(read_mount_source, with_litter=cluster.needs_verbatim_files)
     deployed_modes = {
         copy.source: copy.mode
@@ -171,10 +177,11 @@ def _build_reader(
     }
 
     def settle_mode(path: str, file: LocalFile) -> LocalFile:
-        if not is_mode_unknown(file.mode, uniform_mode & _COPY_MODE_BITS):
+        mode = deployed_modes.get(make_config_key(os.path.normpath(path), directory))
+        if is_mode_unknown(file.mode, uniform_mode & _COPY_MODE_BITS):
+            mode = guess_mode(file.mode, file.content) if mode is None else mode
+        elif mode is None or not is_only_masked(file.mode, mode, umask):
             return file
-        key = make_config_key(os.path.normpath(path), directory)
-        mode = deployed_modes.get(key, guess_mode(file.mode, file.content))
         return dataclasses.replace(file, mode=mode)
 
     def read(path: str) -> MountSource:
@@ -250,8 +257,8 @@ async def resolve_local_mounts(
             notices.add(list_mount_notes(written, written, files, {}, services))
         return loaded, None
     cluster = await fetch_cluster_facts(client, deployed)
-    uniform_mode = await asyncio.to_thread(_check_modes, notices, directory, cluster)
-    read = _build_reader(directory, cluster, uniform_mode)
+    uniform_mode, umask = await asyncio.to_thread(_check_modes, notices, directory, cluster)
+    read = _build_reader(directory, cluster, uniform_mode, umask)
     files = LocalMountSources(directory, read, loaded.local_sources, os.path.islink)
     loaded = await asyncio.to_thread(
         _keep_imported_mounts, notices, loaded, files, deployed, services
@@ -266,7 +273,9 @@ async def resolve_local_mounts(
             mount_generated_files, loaded.project, loaded.config, files, cluster, kept_sources
         )
         plan = await asyncio.to_thread(plan_directories, project, files, cluster, kept_sources)
-        directories = CheckoutDirectories(plan, files, cluster, options, output, None, uniform_mode)
+        directories = CheckoutDirectories(
+            plan, files, cluster, options, output, None, uniform_mode, umask
+        )
         node_paths = await directories.locate(client, services) | cluster.node_paths
         found, notes = await check_server_directories(client, plan, files, cluster, services)
         if (found := dataclasses.replace(found, node_paths=node_paths)) == cluster:
@@ -291,12 +300,17 @@ async def resolve_local_mounts(
     return dataclasses.replace(loaded, project=project), directories if plan.paths else None
 
 
-def _check_modes(notices: NoticeLog, directory: str, cluster: ClusterFacts) -> int:
-    """Return the `uniform_mode` of a checkout, and tell the user that its modes are ignored."""
-    uniform_mode = 0 if cluster.needs_verbatim_files else find_uniform_mode(directory)
+def _check_modes(notices: NoticeLog, directory: str, cluster: ClusterFacts) -> tuple[int, int]:
+    """Return a checkout's `uniform_mode` and strict umask, and say which modes are ignored."""
+    if cluster.needs_verbatim_files:
+        return 0, 0
+    uniform_mode = find_uniform_mode(directory)
+    umask = 0 if uniform_mode else find_strict_umask(directory)
     if uniform_mode and not cluster.is_only_this_host:
         notices.add([Notice(NoticeKind.UNKNOWN_MODES, f"{uniform_mode:o}")])
-    return uniform_mode
+    elif umask and cluster.deployed_project:
+        notices.add([Notice(NoticeKind.STRICT_UMASK, f"{umask | SHARED_WRITE_BITS:03o}")])
+    return uniform_mode, umask
 
 
 def _keep_imported_mounts(

@@ -73,11 +73,13 @@ class CheckoutDirectories:
         output: DeployOutput,
         source: SourceFiles | None = None,
         uniform_mode: int = 0,
+        umask: int = 0,
     ) -> None:
         """Read nothing yet; without `source`, the files are this host's.
 
         Args:
             uniform_mode: As in `ScanOptions`.
+            umask: As in `ScanOptions`.
         """
         self._plan, self._files, self._cluster = plan, files, cluster
         self._options, self._output = options, output
@@ -89,6 +91,7 @@ class CheckoutDirectories:
             options.send_data,
             is_verbatim=cluster.needs_verbatim_files,
             uniform_mode=uniform_mode,
+            umask=umask,
         )
         self._deployed_modes: dict[str, ModeTable] = {}  # of trees, by path
         self._scans: dict[tuple[str, ScanOptions], LocalVersion] = {}
@@ -132,7 +135,7 @@ class CheckoutDirectories:
         await self.locate(client, services)
         await asyncio.to_thread(self._refuse_foreign_retired)
         deployed = self._cluster.deployed_project
-        if self._scan_options.uniform_mode:
+        if self._scan_options.uniform_mode or self._scan_options.umask:
             await self._fetch_deployed_modes(client)
         project, shipments = await asyncio.to_thread(
             attach_versions, self._plan, project, deployed, services, self._read, self._label

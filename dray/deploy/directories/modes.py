@@ -1,7 +1,8 @@
-"""Recognizes a checkout whose file system has no modes, and guesses those of its new files.
+"""Recognizes the modes that only come from a checkout's computer, and guesses those of new files.
 
 A Windows drive under WSL, a FAT disk and a network share show one mode for all files, such as 777.
-That mode is no decision of a user, so a deployed file keeps the one that it has.
+A strict umask takes permissions from every file that git writes. Neither is a decision about one
+file, so a deployed file keeps the mode that it has.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from dray.cluster.litter import is_litter
 _PROGRAM_PREFIXES: Final = (b"#!", b"\x7fELF")
 _EXECUTE_BITS: Final = 0o111
 _WRITE_BITS: Final = 0o222
+_SHARED_READ_BITS: Final = 0o044
 
 
 def find_uniform_mode(project_directory: str) -> int:
@@ -44,10 +46,29 @@ def _read_telling_modes(project_directory: str) -> Iterator[int]:
             return
         yield first
         yield from modes
+    if head := _find_git_head(project_directory):
+        yield head.stat().st_mode
+
+
+def _find_git_head(project_directory: str) -> Path | None:
     directory = Path(project_directory)
     heads = (path / ".git/HEAD" for path in (directory, *directory.parents))
-    if head := next(filter(Path.is_file, heads), None):
-        yield head.stat().st_mode
+    return next(filter(Path.is_file, heads), None)
+
+
+def find_strict_umask(project_directory: str) -> int:
+    """Return the umask of a git checkout if it hides files from others, as 027 does; else 0."""
+    try:
+        head = _find_git_head(project_directory)
+        unreadable = ~head.stat().st_mode & _SHARED_READ_BITS if head else 0
+    except OSError:  # without evidence, modes count as they are
+        return 0
+    return unreadable | unreadable >> 2  # such a umask removes the execute bits too
+
+
+def is_only_masked(mode: int, deployed_mode: int, umask: int) -> bool:
+    """Return whether a mode is what a strict umask makes of the deployed one."""
+    return stat.S_IMODE(mode) & ~SHARED_WRITE_BITS == deployed_mode & ~(umask | SHARED_WRITE_BITS)
 
 
 def is_mode_unknown(mode: int, uniform_mode: int) -> bool:

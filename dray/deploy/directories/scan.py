@@ -27,7 +27,7 @@ from dray.cluster.directories import (
 from dray.cluster.litter import is_litter
 from dray.compose.mounts.directory_plan import ShippedPath
 from dray.data.catalogue import SQLITE_JOURNAL_SUFFIXES, is_data_file, is_directory_marker
-from dray.deploy.directories.modes import guess_mode, is_mode_unknown
+from dray.deploy.directories.modes import guess_mode, is_mode_unknown, is_only_masked
 from dray.deploy.directories.owners import choose_writer_user, find_common_user
 from dray.errors import FailedPrecondition
 
@@ -97,7 +97,9 @@ class ScanOptions:
         is_baseline: As in `Manifest`.
         is_verbatim: It has litter and the modes of any umask, as earlier releases expect.
         uniform_mode: What a file system without modes shows for all files; 0: it has modes.
-        deployed_modes: Those of the deployed tree, which files of that mode keep.
+        umask: The strict umask of the checkout; 0: it has none.
+        deployed_modes: Those of the deployed tree, which a file keeps if only `uniform_mode` or
+            `umask` makes its mode differ.
         changed_since_unix_s: Not 0: it has only what was created or changed after this time.
     """
 
@@ -107,6 +109,7 @@ class ScanOptions:
     is_baseline: bool = False
     is_verbatim: bool = False
     uniform_mode: int = 0
+    umask: int = 0
     deployed_modes: ModeTable | None = None
     changed_since_unix_s: float = 0.0
 
@@ -316,6 +319,8 @@ class _Scan:
         if kind is not EntryKind.LINK and is_mode_unknown(mode, self._options.uniform_mode):
             mode = self._replace_unknown_mode(name, path, status)
             flags |= EntryFlag.MODE_GUESSED if self._shipped.key else EntryFlag.NONE
+        elif self._options.umask and (deployed := self._find_deployed_mode(name)):
+            mode = deployed if is_only_masked(mode, deployed, self._options.umask) else mode
         self._has_chosen_owner |= is_chosen and not is_public(mode)
         # Nobody writes to a tree, but a tmpfs takes the mode of its mount point.
         is_writable = self._shipped.key or name in self._shipped.mount_points
@@ -323,9 +328,12 @@ class _Scan:
             mode &= ~SHARED_WRITE_BITS  # another checkout's umask must replace no task
         return Entry(name, kind, "", 0, mode, uid, gid, flags)
 
-    def _replace_unknown_mode(self, name: str, path: str, status: Status) -> int:
+    def _find_deployed_mode(self, name: str) -> int | None:
         deployed = self._options.deployed_modes
-        if deployed is not None and (mode := deployed.find(name)) is not None:
+        return None if deployed is None else deployed.find(name)
+
+    def _replace_unknown_mode(self, name: str, path: str, status: Status) -> int:
+        if (mode := self._find_deployed_mode(name)) is not None:
             return mode
         is_directory = stat.S_ISDIR(status.mode)
         return guess_mode(status.mode, None if is_directory else self._read_head(path, status))

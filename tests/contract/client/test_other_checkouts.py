@@ -10,7 +10,9 @@ import pytest
 from dray.convert import WIRE_MINOR
 from dray.node.volumes.local.store import VersionStore
 from dray.wire_versions import WireMinor
+from tests.contract.client.commands import run_command
 from tests.contract.client.directory_nodes import COMPOSE, two_nodes
+from tests.contract.client.rig import cluster, with_nodes
 from tests.contract.client.running_tasks import set_wire_minor
 
 MOUNTS = "./etc:/conf:ro, ./tree:/tree:ro, ./one/key:/key:ro"
@@ -123,3 +125,51 @@ async def test_what_an_earlier_release_has_sent_stays_until_a_file_changes(tmp_p
         copies, tree = await read_modes(rig, await deploy(rig, client))
         assert set(copies) == set(tree) == set(FILES)
         assert not tree["my.cnf"] & stat.S_IWOTH
+
+
+@pytest.mark.parametrize("umask", [0o027, 0o077])
+async def test_a_strict_umask_changes_no_mode_but_a_chmod_does(tmp_path, umask):
+    """The sign is the mode of git's `HEAD`."""
+
+    def apply_umask():
+        for path in (rig.root / "laptop", *(rig.root / "laptop").rglob("*")):
+            path.chmod(stat.S_IMODE(path.stat().st_mode) & ~umask)
+
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({"laptop/.git/HEAD": "ref: refs/heads/main"})
+        await write_checkout(rig)
+        first = await deploy(rig, client)
+        await asyncio.to_thread(apply_umask)
+        assert f"has umask {umask:03o}" in (await rig.up())[1]
+        assert await deploy(rig, client) == first
+        for top in ("etc", "tree"):
+            (tmp_path / "laptop" / top / "env.sh").chmod(0o700)
+        modes = MODES | {"env.sh": 0o700}
+        assert await read_modes(rig, await deploy(rig, client)) == (as_copies(modes), modes)
+
+
+async def test_another_repository_cannot_delete_the_volumes_by_mistake(tmp_path, monkeypatch):
+    """Both are deployed from a directory of the same name. Naming the project overrides it."""
+
+    def clone(name):
+        (tmp_path / name / ".git").mkdir(parents=True)
+        (tmp_path / name / ".git/config").write_text(f'[remote "origin"]\nurl = git.test:a/{name}')
+        (tmp_path / name / "docker").mkdir()
+        image = f"web@sha256:{'1' * 64}"
+        (tmp_path / name / "docker/compose.yaml").write_text(
+            f"services: {{web: {{image: {image}}}}}"
+        )
+        monkeypatch.chdir(tmp_path / name / "docker")
+
+    async with cluster() as made:
+        await with_nodes(made, 1)
+        await asyncio.to_thread(clone, "shop")
+        assert (await run_command(made, "up", "-d"))[0] == 0
+        assert "deployed from" not in (await run_command(made, "restart", "-d"))[2]
+        await asyncio.to_thread(clone, "wiki")
+        warning = "was deployed from git.test/a/shop, not from git.test/a/wiki"
+        for words, status in (("restart -d", 0), ("stop -d", 0), ("rm -fv", 1), ("down -dv", 1)):
+            result = await run_command(made, *words.split())
+            assert (result[0], warning in result[2]) == (status, True), words
+        assert not made.first.mirror.snapshot.projects["docker"].is_removing
+        assert (await run_command(made, "down", "-dv", "-p", "docker"))[0] == 0
