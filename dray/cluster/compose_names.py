@@ -14,3 +14,8 @@ def format_compose_name(slot: SlotKey, container_name: str = "") -> str:
     """Return the service's `container_name` for its first replica, else a name like shop-db-1."""
     number = max(slot.slot, 1)
     return (number == 1 and container_name) or f"{slot.project}-{slot.service}-{number}"
+
+
+def format_displaced_name(name: str, container_id: str) -> str:
+    """Return the name that a stopped container of Compose gets when a task needs its own."""
+    return f"{name}-before-dray-{container_id[:6]}"

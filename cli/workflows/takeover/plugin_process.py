@@ -42,7 +42,7 @@ def forward_termination(environment: Mapping[str, str]) -> None:
         os.closerange(0, 256)  # or a reader of the command's output would wait for this child
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(f"\0{address[1:]}" if address.startswith("@") else address)
-            with contextlib.suppress(ConnectionResetError):
+            with contextlib.suppress(ConnectionResetError):  # that closes it too
                 connection.recv(1)
         time.sleep(_SIGNAL_DELAY_S)
         if os.getppid() == parent:
@@ -74,7 +74,7 @@ def wait_for_node(node_id: str, context: str, environment: Mapping[str, str]) ->
         try:
             if not asyncio.run(is_starting()):
                 return
-        except (Unavailable, DeadlineExceeded):
+        except (Unavailable, DeadlineExceeded):  # the managers are still starting
             continue
         except DrayError:  # the command reports what concerns it
             return

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster.compose_names import format_displaced_name
 from dray.model import AttemptState
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
@@ -78,7 +79,7 @@ def choose_other_name(holder: EngineJson, project: str, *, is_tenant: bool = Fal
         name = format_attempt_container_name(identity.task_id, identity.slot, identity.attempt)
         return name if may_rename else ""
     if get_project_name({"Labels": labels}) == project and not (is_running or is_tenant):
-        return f"{holder['Name'].lstrip('/')}-before-dray-{holder['Id'][:6]}"
+        return format_displaced_name(holder["Name"].lstrip("/"), holder["Id"])
     return ""
 
 

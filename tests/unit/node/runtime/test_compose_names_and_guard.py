@@ -22,7 +22,7 @@ from tests.support.builders import CLUSTER_ID, a_record, a_service, a_slot, a_ta
 WORKING_DIR = "com.docker.compose.project.working_dir"
 COMPOSE = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
 REGULAR = COMPOSE | {"com.docker.compose.oneoff": "False", WORKING_DIR: "/srv/shop"}
-NAMESAKE = REGULAR | {WORKING_DIR: "/home/ann/shop"}
+NAMESAKE = REGULAR | {WORKING_DIR: "/opt/shop"}
 ONE_OFF = COMPOSE | {"com.docker.compose.oneoff": "True"}
 DATA = {"Type": "volume", "Name": "shop_data", "RW": True}
 DIRECTORY = {"Type": "bind", "Source": "/srv/shop/uploads", "RW": True}
@@ -185,7 +185,7 @@ async def test_another_programs_container_keeps_the_name_and_is_reported():
         (REGULAR | {"com.docker.compose.service": "web"}, (), "nginx", True),  # on another node
         (REGULAR | {"com.docker.compose.service": "backup"}, (DATA,), "tar", False),  # not dray's
         (REGULAR | {"com.docker.compose.project": "wiki"}, (DATA,), "postgres", False),
-        (NAMESAKE, (SOCKET, DIRECTORY | {"Source": "/home/ann/shop/uploads"}), "postgres", False),
+        (NAMESAKE, (SOCKET, DIRECTORY | {"Source": "/opt/shop/uploads"}), "postgres", False),
         (NAMESAKE, (DATA,), "old", True),
         (NAMESAKE, (DIRECTORY,), "old", True),
         (ONE_OFF, (DATA, DIRECTORY), "pg_dump", False),

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Final, TypeAlias
 
+from dray.cluster.compose_names import format_displaced_name
 from dray.cluster.directories import is_directory_key
 from dray.cluster.notices import Notice, NoticeKind, format_notices
 from dray.cluster.upgrade_rules import format_names
@@ -261,10 +262,13 @@ class _Decision:
         if takeover is None or not takeover.keeps_containers:
             return entry
         names = {container.name for container in takeover.containers}
+        names |= {format_displaced_name(c.name, c.container_id) for c in takeover.containers}
         writers = (
             writer
             for writer in entry.writers
-            if writer.container not in names or (writer.is_running and not takeover.is_running)
+            if writer.is_task
+            or writer.container not in names
+            or (writer.is_running and not takeover.is_running)
         )
         return replace(entry, writers=tuple(writers))
 
