@@ -8,8 +8,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from dray.views import DatabaseLoss
-
 
 def are_port_problems(problems: Iterable[str]) -> bool:
     """Stand in for `Service.has_only_port_problems`."""
@@ -54,14 +52,14 @@ def is_only_unpublished(message: str, refusals: Iterable[tuple[str, str]]) -> bo
     return not message.strip("; ")
 
 
-def parse_database_losses(warnings: Iterable[str]) -> list[DatabaseLoss]:
-    """Stand in for `database_losses` in the response to a dry run."""
+def parse_database_losses(warnings: Iterable[str]) -> list[tuple[str, str, str]]:
+    """Stand in for `database_losses`: return the service, the path and the problem of each."""
     deleted = r"this deletes the database in the container of (\S+), at (.+); `dray status` "
     unknown = r"it is unknown whether this deletes a database in a container: (\S+) was not read: "
     losses = []
     for warning in warnings:
         if found := re.match(deleted, warning, re.DOTALL):
-            losses.append(DatabaseLoss(found[1], path=found[2]))
+            losses.append((found[1], found[2], ""))
         elif found := re.match(unknown, warning):
-            losses.append(DatabaseLoss(found[1], problem=warning[found.end() :]))
+            losses.append((found[1], "", warning[found.end() :]))
     return losses

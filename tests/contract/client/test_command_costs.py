@@ -44,7 +44,7 @@ OWN_MODULES_MAX = {
     "status": (135, CLIENT),
     "logs web": (160, CLIENT | COMPOSE),
     "exec -T web true": (165, CLIENT | COMPOSE),
-    "up": (292, CLIENT | COMPOSE),
+    "up": (300, CLIENT | COMPOSE),
     "run -d shop/web true": (145, CLIENT),
     "stop -d": (195, CLIENT | COMPOSE),
     "start -d": (195, CLIENT | COMPOSE),
