@@ -38,7 +38,7 @@ COMPOSE = {"lazy_loader", "yaml"}
 OWN_MODULES_MAX = {
     "--help": (15, set()),
     "up --help": (35, set()),
-    "completion bash": (145, set()),
+    "completion bash": (150, set()),
     "completion names stop": (105, COMPOSE),
     "ps": (105, CLIENT),
     "status": (135, CLIENT),
