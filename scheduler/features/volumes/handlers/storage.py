@@ -85,7 +85,7 @@ class StorageHandlers(RelayHandlers):
         removal = from_proto(request.removal, StorageRemoval, name="removal")
         relay_request = OpenRelay(remove_storage=removal)
         snapshot = self._states.current().snapshot
-        for pin in snapshot.volume_pins.values() if removal.volumes else ():
+        for pin in snapshot.volume_pins.values():
             if pin.volume in removal.volumes:
                 check_editable(snapshot, pin)
         for name in removal.volumes:  # first, since a large removal may outlast the client

@@ -10,6 +10,7 @@ import pytest
 from dray.cluster.replication import LeaseState, PoolSnapshot, PoolVolume, ReplicaReport
 from dray.errors import DrayError, Unavailable
 from dray.model import AttemptReport, AttemptState, Availability, NodeCondition
+from dray.scheduler.features.volumes.core import file_order
 from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.features.volumes.steps import replicas
 from dray.scheduler.features.volumes.steps.replicas import Failover
@@ -44,7 +45,7 @@ class Step:
     def __init__(self, monkeypatch, view, ages_s=None, *, silent_s=SILENT_S):
         self.view, self.view_after_inspection, self.ages_s = view, None, ages_s or {N2: 35.0}
         self.promoted, self.failing, self.unprepared, self.revocations = [], set(), set(), []
-        self.silent_s = silent_s
+        self.silent_s, self.can_revoke = silent_s, True
         self.term = Mock(view=lambda: self.view, update=AsyncMock(), list_groups=lambda _: [])
         self.failover = Failover(self.term, Mock(ask_witnesses=self._ask_witnesses))
         monkeypatch.setattr(replicas, "inspect_replicas", self._inspect)
@@ -56,7 +57,8 @@ class Step:
 
     async def _ask_witnesses(self, _group, *, revoke):
         self.revocations.append(revoke)
-        state = LeaseState(LEASE.lease_id, is_revoked=revoke, silent_s=self.silent_s or 0.0)
+        is_revoked = revoke and self.can_revoke
+        state = LeaseState(LEASE.lease_id, is_revoked=is_revoked, silent_s=self.silent_s or 0.0)
         return {node: {LEASE.lease_id: state} for node in LEASE.witnesses if self.silent_s}
 
     async def _inspect(self, _term, _group, node_ids):
@@ -174,3 +176,29 @@ async def test_a_preview_revokes_nothing(monkeypatch):
     step = Step(monkeypatch, LOST)
     assert await step.failover._stop_writers(group_of(LOST), is_dry_run=True) == 30.0
     assert (step.term.update.await_count, step.revocations) == (0, [False])
+
+
+async def test_silence_alone_does_not_replace_a_revocation(monkeypatch):
+    """A witness that could not store it would renew the lease again."""
+    step = Step(monkeypatch, LOST)
+    step.can_revoke = False
+    assert "may still be writing" in await step.run()
+
+
+@pytest.mark.parametrize(
+    ("kind", "project_node", "age_s", "chosen"),
+    [
+        (Kind.FAILOVER, N2, 40.0, N2),
+        (Kind.FAILOVER, N2, 500.0, N3),
+        (Kind.RECOVER, N2, 500.0, N2),
+        (Kind.FAILOVER, N4, 40.0, N3),
+    ],
+    ids=["within the loss", "beyond it", "a user asks", "that node has no replica"],
+)
+async def test_an_older_replica_beside_the_rest_of_the_project_is_preferred(
+    monkeypatch, kind, project_node, age_s, chosen
+):
+    """Another of its volumes has failed over to that node. n3 has the newest replica."""
+    monkeypatch.setattr(file_order, "list_failed_over", lambda *_: [Mock(node_id=project_node)])
+    monkeypatch.setattr(Failover, "_list_database_ids", AsyncMock(return_value=[]))
+    assert await Step(monkeypatch, LOST, {N2: age_s, N3: 35.0}).run(kind) == chosen

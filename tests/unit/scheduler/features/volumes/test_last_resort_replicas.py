@@ -9,7 +9,11 @@ import pytest
 from dray.cluster.replication import PoolSnapshot, PoolVolume, ReplicaReport
 from dray.model import Availability
 from dray.scheduler.features.volumes.core.promotion import Takeover, choose_takeover
-from dray.scheduler.features.volumes.core.snapshots import find_replica, plan_cleanup
+from dray.scheduler.features.volumes.core.snapshots import (
+    find_replica,
+    plan_cleanup,
+    plan_replication_round,
+)
 from dray.scheduler.store.core.volume_records import ReplicaPromotion
 from tests.support.builders import an_info
 from tests.unit.scheduler.features.volumes.builders import (
@@ -112,3 +116,15 @@ def test_a_surplus_replica_stays_while_the_current_copy_is_unreadable():
     assert plan_cleanup(protected(), N3, stored, ())
     view = with_node(protected(), N1, unreadable_volumes=frozenset({"shop_data"}))
     assert plan_cleanup(view, N3, stored, ()) is None
+
+
+@pytest.mark.parametrize(("received", "obsolete"), [("b", ("a",)), ("other", ("a", "b", "c"))])
+def test_a_node_that_sends_changes_itself_keeps_what_follows_the_parent(received, obsolete):
+    """It may be sending one of those right now. Without a parent it cannot be."""
+    snapshots = tuple(PoolSnapshot(snapshot_id, LINEAGE) for snapshot_id in "abc")
+    source = ReplicaReport((PoolVolume("shop_data", snapshots=snapshots),), sends_changes=True)
+    volumes = group_of(protected()).volumes
+    [plan] = plan_replication_round(
+        volumes, source, report(received), other_holders=(), are_others_synced=True
+    )
+    assert plan.obsolete_on_source == obsolete

@@ -127,3 +127,10 @@ async def test_a_volume_with_an_operation_is_not_removed():
     """It may be the only complete copy."""
     with pytest.raises(VolumeBusy):
         await Handlers(DATA, []).remove("shop_wal")
+
+
+async def test_a_pin_that_the_store_no_longer_has_is_not_written_again():
+    """The scheduler's copy of the store may be behind."""
+    handlers = Handlers(DATA, REMOVED)
+    handlers._pins = (BUSY,)
+    assert await handlers.remove() is None

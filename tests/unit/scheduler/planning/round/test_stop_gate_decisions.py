@@ -339,3 +339,11 @@ def test_a_successor_that_would_preempt_another_task_has_a_node():
     cluster.confirm_images(2)
     cluster.run(3)
     assert cluster.kept() == []
+
+
+def test_a_task_on_a_node_that_placement_does_not_know_still_gets_a_successor():
+    """That node has just been removed."""
+    snapshot = store([a_service(), a_service()], {3: [a_task(1)]})
+    snapshot = replace(snapshot, nodes={N1: snapshot.nodes[N1]})
+    move = replace(update(1), old_node_id=N3, pinned_to=None)
+    assert decide(snapshot, [move], checks=None).target_by_slot == {a_slot(): N1}
