@@ -202,3 +202,10 @@ async def test_an_older_replica_beside_the_rest_of_the_project_is_preferred(
     monkeypatch.setattr(file_order, "list_failed_over", lambda *_: [Mock(node_id=project_node)])
     monkeypatch.setattr(Failover, "_list_database_ids", AsyncMock(return_value=[]))
     assert await Step(monkeypatch, LOST, {N2: age_s, N3: 35.0}).run(kind) == chosen
+
+
+async def test_an_incomplete_round_is_promoted_if_the_last_whole_one_is_too_old(monkeypatch):
+    """Files that are ahead of their database are better than no failover."""
+    whole = PoolVolume("shop_data", snapshots=(PoolSnapshot("old", LINEAGE, 500.0),))
+    monkeypatch.setattr(file_order, "drop_incomplete_round", lambda *_: ReplicaReport((whole,)))
+    assert await Step(monkeypatch, LOST).run() == N2
