@@ -464,6 +464,22 @@ async def test_expiry_of_old_backups_runs_while_a_backup_hook_hangs(monkeypatch)
         assert [bool(job.query) for _, job in nodes.jobs[1:3]] == [False, True]
 
 
+async def test_a_projects_failed_backups_are_one_problem_with_one_command():
+    """A target that is away fails them all."""
+
+    async def refuse(_job):
+        raise Unimplemented("unknown request")
+
+    async with shop() as (made, root, nodes):
+        nodes.before = refuse
+        for volume in ("data", "wal"):
+            with pytest.raises(DrayError):
+                await drain(root.back_up_volume("shop", volume))
+        first, second = list_backup_symptoms(made.first.mirror.snapshot, 0.0)
+        assert (first.shown_below, second.shown_below) == (None, first.key)
+        assert first.problem.next_step == "dray volume backup shop"
+
+
 async def test_an_unexpectedly_empty_backup_is_a_problem_until_a_good_one_is_made():
     """A failed backup in between does not hide it."""
     async with shop() as (made, root, nodes):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -33,7 +33,7 @@ from dray.scheduler.planning.reconcile.data.protection import (
 from dray.scheduler.planning.reconcile.data.users import list_services, list_tasks
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.state.core.ingress.status import format_time
-from dray.scheduler.state.core.symptoms import Symptom, suggest
+from dray.scheduler.state.core.symptoms import ProblemKey, Symptom, suggest
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import Problem
@@ -43,6 +43,7 @@ BACKUP_GRACE_S: Final = 120.0  # the first retry comes after a minute
 WAIT_GRACE_S: Final = 30.0
 HOLD_GRACE_S: Final = 1_800.0  # a large restore may take longer, but its services are down
 RUN_GRACE_S: Final = 86_400.0
+_COMMAND_BY_TOPIC: Final = {"backup": "backup", "verification": "verify"}  # they take a project
 _PURPOSE_BY_COMMAND: Final = {
     "backup": "try again, once the cause is fixed",
     "verify": "try again, once the cause is fixed",
@@ -67,6 +68,26 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
                 )
                 problem = replace(problem, headline=f"{subject}: {text}", cause=cause)
                 yield Symptom(topic, BACKUP_GRACE_S, problem)
+    for symptoms in _group_by_project(_list_volume_backup_symptoms(snapshot, now_unix_s)):
+        first, *others = symptoms
+        if others and first.topic in _COMMAND_BY_TOPIC:
+            command = _COMMAND_BY_TOPIC[first.topic]
+            step = f"dray volume {command} {first.problem.project}"
+            actions = (suggest(step, _PURPOSE_BY_COMMAND[command]),)
+            first = replace(first, problem=replace(first.problem, next_step=step, actions=actions))
+            others = [replace(other, shown_below=first.key) for other in others]
+        yield from (first, *others)
+
+
+def _group_by_project(symptoms: Iterable[Symptom]) -> Iterable[list[Symptom]]:
+    """Return the symptoms of each project that have the same topic, and need the same nodes."""
+    groups: dict[tuple[object, ...], list[Symptom]] = {}
+    for item in symptoms:
+        groups.setdefault((item.problem.project, item.topic, item.needed_nodes), []).append(item)
+    return groups.values()
+
+
+def _list_volume_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symptom]:
     volumes = {volume.display_name: volume for volume in list_policy_volumes(snapshot)}
     for view in describe_protected_volumes(snapshot, "", {}):
         name = f"{view.project}/{view.volume}"
@@ -131,6 +152,7 @@ def _describe_delay(schedule: str, timezone: str, last_unix_s: float, now_unix_s
 
 def list_replication_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
     """Yield the volumes that are less protected than they should be; that has lasted already."""
+    first_keys: dict[tuple[str, str], ProblemKey] = {}  # one cause is one problem of a project
     for pin in snapshot.volume_pins.values():
         if pin.replication and pin.replication.problem and _is_replication_wanted(snapshot, pin):
             name, step = volume_display_name(snapshot, pin), f"dray volume ls -p {pin.project}"
@@ -143,7 +165,9 @@ def list_replication_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
             node_ids = (pin.node_id, *pin.replication.holders, *witnesses, *managers)
             nodes = tuple(snapshot.nodes[node].name for node in node_ids if node in snapshot.nodes)
             nodes += tuple(copy.node_name for copy in pin.stale_copies)  # it has failed over
-            yield Symptom("replication", 0.0, problem, needed_nodes=nodes)
+            symptom = Symptom("replication", 0.0, problem, needed_nodes=nodes)
+            first = first_keys.setdefault((pin.project, pin.replication.problem), symptom.key)
+            yield symptom if first == symptom.key else replace(symptom, shown_below=first)
     yield from _list_third_node_warnings(snapshot)
     yield from _list_inherited_pool_symptoms(snapshot)
 
