@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
+from dray.cluster.route_locks import keep_restrictions
 from dray.model import (
     ContentKind,
     ContentRef,
-    IngressRoute,
     LocalPlace,
     RevisionOutcome,
     ServiceRecord,
@@ -29,43 +29,13 @@ def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     if older.image_pin is None and is_same_tag and older.has_pin_of(newest):
         older = replace(older, image_pin=newest.image_pin)  # it ran that image before it was pinned
     loss_max_s = min(older.dray.volume_loss_max_s, newest.dray.volume_loss_max_s)
-    routes = _keep_routes_closed(older.dray.ingress, newest.dray.ingress)
+    routes = keep_restrictions(older.dray.ingress, newest.dray.ingress, overrides=True)
     extensions = replace(older.dray, volume_loss_max_s=loss_max_s, ingress=routes)
     if newest.dray.volume_loss is not VolumeLoss.ACCEPT:
         extensions = replace(extensions, volume_loss=newest.dray.volume_loss)
     if newest.dray.has_explicit_wait:
         extensions = replace(extensions, has_explicit_wait=True)
     return replace(older, task=replace(older.task, force=newest.task.force), dray=extensions)
-
-
-def _keep_routes_closed(
-    older: tuple[IngressRoute, ...], newest: Iterable[IngressRoute]
-) -> tuple[IngressRoute, ...]:
-    """Return older routes with today's restrictions, wherever they serve a closed URL."""
-    routes = list(older)
-    for closed in (route for route in newest if route.is_closed):
-        if (route := find_serving_route(older, closed)) is None:
-            continue
-        if route.url.lower() == closed.url.lower():
-            restricted = replace(route, allow=closed.allow, forward_auth=closed.forward_auth)
-            routes[older.index(route)] = restricted
-        else:
-            routes.append(replace(closed, port=route.port))
-    return tuple(routes)
-
-
-def find_serving_route(routes: Iterable[IngressRoute], wanted: IngressRoute) -> IngressRoute | None:
-    """Return the route that gets the requests for another route's URL."""
-    serving = (
-        route
-        for route in routes
-        if route.host in (wanted.host, f"*.{wanted.host.partition('.')[2]}")
-        and route.scheme is wanted.scheme
-        and f"{wanted.path}/".lower().startswith(f"{route.path}/".lower())
-    )
-    return max(
-        serving, key=lambda route: (route.host == wanted.host, len(route.path)), default=None
-    )
 
 
 def list_file_keys(

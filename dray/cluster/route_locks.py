@@ -1,8 +1,8 @@
-"""Locks closed routes on the wire and in the store, so that no earlier release opens them.
+"""Keeps closed routes closed, across the revisions of a service and the releases of dray.
 
-Such a release drops `allow` and `forward_auth`. Hiding the route from it would not do either: the
-route above it would serve its path. But every release knows `users`, so a closed route is encoded
-with accounts that nobody can use: basic authentication cannot send a name with a colon.
+An earlier release drops `allow` and `forward_auth`. Hiding the route would not help: the route
+above it would serve its path. But every release knows `users`, so a closed route is sent and stored
+with a lock: accounts with a colon in their names, which basic authentication cannot send.
 
 If an earlier release writes the route back, the lock stays and the restriction is gone. The route
 then refuses everybody until it is deployed again.
@@ -10,6 +10,7 @@ then refuses everybody until it is deployed again.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -44,3 +45,36 @@ def is_locked(route: IngressRoute) -> bool:
 def is_restricted(route: IngressRoute) -> bool:
     """Return whether a route is closed, or was until an earlier release dropped its restriction."""
     return route.is_closed or is_locked(route)
+
+
+def keep_restrictions(
+    routes: Sequence[IngressRoute], source: Iterable[IngressRoute], *, overrides: bool
+) -> tuple[IngressRoute, ...]:
+    """Return routes with the restrictions of another revision, wherever they serve its URLs.
+
+    Args:
+        overrides: Where both have an `allow`, or both a `forward_auth`, that of `source` counts.
+    """
+    result = list(routes)
+    for closed in (route for route in source if route.is_closed):
+        if (route := find_serving_route(routes, closed)) is None:
+            continue
+        first, second = (closed, route) if overrides else (route, closed)
+        allow, auth = first.allow or second.allow, first.forward_auth or second.forward_auth
+        if route.url.lower() == closed.url.lower():
+            result[routes.index(route)] = replace(route, allow=allow, forward_auth=auth)
+        elif (allow, auth) != (route.allow, route.forward_auth):
+            result.append(replace(closed, port=route.port, allow=allow, forward_auth=auth))
+    return tuple(result)
+
+
+def find_serving_route(routes: Iterable[IngressRoute], wanted: IngressRoute) -> IngressRoute | None:
+    """Return the route that gets the requests for another route's URL."""
+    serving = (
+        route
+        for route in routes
+        if route.host in (wanted.host, f"*.{wanted.host.partition('.')[2]}")
+        and route.scheme is wanted.scheme
+        and f"{wanted.path}/".lower().startswith(f"{route.path}/".lower())
+    )
+    return max(serving, key=lambda item: (item.host == wanted.host, len(item.path)), default=None)

@@ -449,6 +449,9 @@ def _diff_values(
             )
         return
     path = words(field)
+    if field == "dray.ingress" and (unchanged := set(old) & set(new)) != {*old, *new}:
+        # The text is truncated, so unchanged routes could hide a change of who has access.
+        old, new = (tuple(item for item in side if item not in unchanged) for side in (old, new))
     pairs_old, pairs_new = _index_by_name(old), _index_by_name(new)
     if pairs_old is None or pairs_new is None:
         yield field, _build_change(path, old, new, field=field)
@@ -567,11 +570,15 @@ def _format_route(route: IngressRoute) -> str:
     summary = f"{len(page)} bytes #{hashlib.sha256(page).hexdigest()[:6]}" if page else ""
     route = dataclasses.replace(route, users=users, unavailable_page=summary)
     values = {field.name: getattr(route, field.name) for field in dataclasses.fields(route)}
-    options = ", ".join(
+    auth = values.pop("forward_auth")
+    texts = [
         f"{_COMPOSE_KEYS_BY_ROUTE_FIELD.get(name, name)}: {_format_field(name, value)}"
         for name, value in values.items()
         if value and name not in _ROUTE_ADDRESS_FIELDS
-    )
+    ]
+    if auth:  # whatever follows "auth:" would be masked as a secret
+        texts.append(f"forward_auth by {_format_value(auth)}")
+    options = ", ".join(texts)
     return f"{route.url} -> port {route.port}" + (f" ({options})" if options else "")
 
 

@@ -41,6 +41,7 @@ from dray.model import (
     ProjectSpec,
     PublishedPort,
     PublishMode,
+    ServiceKey,
     ServiceModeKind,
     ServiceSpec,
     UpdateOrder,
@@ -269,6 +270,13 @@ def _check_routes(project: ProjectSpec) -> Iterator[ValidationProblem]:
             if problem := route_problem(route):
                 yield ValidationProblem(path, *problem)
                 continue
+            auth = route.forward_auth
+            is_own = auth and auth.resolve_service(project.name) == ServiceKey(
+                project.name, service.name
+            )
+            if auth and is_own and auth.port == route.port and auth.path in ("", "/"):
+                message = "forward_auth asks the service's own start page, which admits everybody"
+                yield ValidationProblem(path, message, "set `path` to a page that needs a login")
             if service.task.network_mode is NetworkMode.NONE:
                 yield ValidationProblem(
                     path, "with network_mode: none, the container cannot be reached"

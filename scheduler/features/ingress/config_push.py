@@ -69,7 +69,10 @@ async def push_proxy_configs(
             if (
                 nodes
                 and has_project
-                and (last_snapshot is None or not _has_same_ingress_inputs(last_snapshot, snapshot))
+                and (
+                    last_snapshot is None
+                    or not _has_same_ingress_inputs(last_snapshot, snapshot, config)
+                )
             ):
                 config = _build_config(snapshot, sealer, log)
                 last_snapshot = snapshot
@@ -82,8 +85,9 @@ async def push_proxy_configs(
                 log.warning("cannot send changes to the proxies", error=last_error)
 
 
-def _has_same_ingress_inputs(one: Snapshot, other: Snapshot) -> bool:
+def _has_same_ingress_inputs(one: Snapshot, other: Snapshot, config: IngressConfig) -> bool:
     """Return whether the ingress inputs are unchanged; snapshots share unchanged mappings."""
+    closed = {target.service for target in config.targets if target.route.is_closed}
     return (
         one.services is other.services
         and one.ingress_keys is other.ingress_keys
@@ -92,7 +96,7 @@ def _has_same_ingress_inputs(one: Snapshot, other: Snapshot) -> bool:
         and list_open_route_problems(one) == list_open_route_problems(other)
         and all(
             list_routes(one, key) == list_routes(other, key)
-            for key in differing_keys(one.rollouts, other.rollouts)
+            for key in {*differing_keys(one.rollouts, other.rollouts), *closed}
             if key in one.services
         )
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -76,6 +76,8 @@ from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.closed_routes import (
     check_new_closed_routes,
+    list_kept_restrictions,
+    list_lost_auth_warnings,
     list_route_warnings,
     list_stale_proxy_warnings,
 )
@@ -182,6 +184,7 @@ class ProjectWriteHandlers(Handlers):
             *list_tenant_directory_warnings(before, snapshot, spec.name),
             *list_missing_target_warnings(snapshot, spec),
             *list_route_warnings(before, snapshot, spec.name),
+            *list_lost_auth_warnings(before, snapshot),
             *list_stale_proxy_warnings(before, state, spec.name),
             *list_ipv6_warnings(snapshot.cluster, spec, deployed),
             *list_set_notes(before, state, spec.name, self._environment.ids),
@@ -300,9 +303,9 @@ class ProjectWriteHandlers(Handlers):
                 tasks=tasks,
             )
 
-        return await self._writer.commit_or_dry_run(
-            request, draft, is_large=self._needs_thread(request.project)
-        )
+        is_large = self._needs_thread(request.project)
+        commit = self._writer.commit_or_dry_run(request, draft, is_large=is_large)
+        return await self._warn_about_routes(request.project, commit)
 
     @Rpc("TearDownProject", Right.DEPLOY, Routing.LEADER)
     async def tear_down_project(self, request: cluster_pb2.TearDownProjectRequest) -> HandlerResult:
@@ -318,7 +321,22 @@ class ProjectWriteHandlers(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return tear_down_project(snapshot, nodes, request.project, selection, call, tasks=tasks)
 
-        return await self._writer.commit_or_dry_run(request, draft, is_large=True)
+        commit = self._writer.commit_or_dry_run(request, draft, is_large=True)
+        return await self._warn_about_routes(request.project, commit)
+
+    async def _warn_about_routes(
+        self, project: str, commit: Awaitable[HandlerResult]
+    ) -> HandlerResult:
+        """Run a write that stops, removes or reverts services; add its effects on closed routes."""
+        before = self._environment.mirror.snapshot
+        result = await commit
+        after = result.state.snapshot
+        return result.with_warnings(
+            [
+                *list_lost_auth_warnings(before, after),
+                *list_kept_restrictions(before, after, project),
+            ]
+        )
 
     def _count_tasks(self, project: str) -> int:
         state = self._states.current()
@@ -347,9 +365,10 @@ class ProjectWriteHandlers(Handlers):
                 stays_stopped=request.stays_stopped,
             )
 
-        result = await self._app.get(InventoryHandlers).commit_with_existing_data(
+        commit = self._app.get(InventoryHandlers).commit_with_existing_data(
             request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX
         )
+        result = await self._warn_about_routes(request.project, commit)
         notes = manual_scale_warnings(result.state.snapshot, request.project, replicas)
         return result.with_warnings(notes)
 
@@ -410,7 +429,8 @@ class ProjectWriteHandlers(Handlers):
             return made
 
         commit = partial(self._app.get(InventoryHandlers).commit_with_existing_data, request)
-        return (await commit_revert(self._app, request, draft, commit)).with_warnings(warnings)
+        revert = commit_revert(self._app, request, draft, commit)
+        return (await self._warn_about_routes(request.project, revert)).with_warnings(warnings)
 
     @Rpc("RevertProject", Right.DEPLOY)
     async def revert_project(self, request: cluster_pb2.RevertProjectRequest) -> HandlerResult:
@@ -422,7 +442,8 @@ class ProjectWriteHandlers(Handlers):
         inventory = self._app.get(InventoryHandlers)
         # It may restore any service.
         commit = partial(inventory.commit_with_existing_data, request, is_large=True)
-        return await commit_revert(self._app, request, draft, commit)
+        revert = commit_revert(self._app, request, draft, commit)
+        return await self._warn_about_routes(request.project, revert)
 
     @Rpc("PromoteService", Right.DEPLOY)
     async def promote_service(self, request: cluster_pb2.PromoteServiceRequest) -> HandlerResult:

@@ -15,7 +15,7 @@ from typing import Final
 
 from dray.cluster.ingress import PROXY
 from dray.cluster.problem_kinds import ProblemKind
-from dray.model import Health, IngressRoute, ServiceKey
+from dray.model import ForwardAuth, Health, IngressRoute, ServiceKey
 from dray.names import TaskId
 from dray.scheduler.state.core.blockers import list_dependencies
 from dray.scheduler.state.core.cluster import ClusterState
@@ -52,6 +52,10 @@ def list_route_symptoms(state: ClusterState, key: ServiceKey) -> Iterator[Sympto
     if state.leader_state is None or spec.is_stopped or PROXY not in state.snapshot.services:
         return
     all_routes = list_routes(state.snapshot, key)
+    for auth in dict.fromkeys(route.forward_auth for route in all_routes):
+        if auth is not None and (symptom := _find_auth_symptom(state, key, auth)):
+            yield _with_down_sites(symptom, [r for r in all_routes if r.forward_auth == auth])
+            all_routes = tuple(route for route in all_routes if route.forward_auth != auth)
     # The errors of a release that was rolled back or replaced say nothing about the present.
     traffic = state.leader_state.traffic.select_routes(
         ((key, route.url) for route in all_routes), partial(_is_live, state)
@@ -73,6 +77,32 @@ def list_route_symptoms(state: ClusterState, key: ServiceKey) -> Iterator[Sympto
             if failing:  # too few requests to open a problem, but they keep one open
                 yield _build_failure_symptom(state, key, route, stats)
             yield from _list_error_share_symptoms(state, key, counted, traffic)
+
+
+def _find_auth_symptom(state: ClusterState, key: ServiceKey, auth: ForwardAuth) -> Symptom | None:
+    """Return that the service of a `forward_auth` cannot respond; no request is needed for that."""
+    asked = auth.resolve_service(key.project)
+    record, grace_s = state.snapshot.services.get(asked), TIMED_OUT_GRACE_S
+    if record is None or record.spec.is_stopped:
+        cause = "it is stopped" if record else "it is not deployed"
+    elif (tasks := _find_tasks_if_closed(state, asked, auth.port)) is None or (
+        not tasks and record.spec.dray.autoscale
+    ):
+        return None
+    else:
+        cause = describe_closed_port(auth.port, tasks)
+        if not (tasks and all(has_settled(task, state.now_unix_s) for task in tasks)):
+            grace_s = math.inf if _is_starting(tasks, state.now_unix_s) else WRONG_PORT_GRACE_S
+    name = f"{asked.project}/{asked.service}"
+    message = f"requests get 503, since forward_auth cannot ask {name}: {cause}"
+    topic = f"forward_auth {name}:{auth.port}"
+    return Symptom(topic, grace_s, _build_problem(key, message, "explain"))
+
+
+def _is_starting(tasks: Sequence[Task], now_unix_s: float) -> bool:
+    return any(
+        task.state in _STARTED_STATES and not has_started(task, now_unix_s) for task in tasks
+    )
 
 
 def _is_live(state: ClusterState, task_id: TaskId) -> bool:
@@ -236,14 +266,8 @@ def _build_failure_symptom(
         cause = f"port {route.port} responds with a gRPC error, or not before clients give up"
     else:
         cause = f"port {route.port} does not respond before clients give up"
-    dependencies = list(list_dependencies(state.snapshot, key))
     if auth := route.forward_auth:
-        asked = auth.resolve_service(key.project)
-        if asked not in state.snapshot.services:
-            cause = f"{auth.service}, which forward_auth names, is not deployed"
-        else:
-            dependencies.append(asked)
-            cause = f"forward_auth fails at {auth.service}:{auth.port}, or {cause}"
+        cause = f"forward_auth fails at port {auth.port} of {auth.service}, or {cause}"
     was_dead = build_dead_port_key(key, route.port) in list_open_route_problems(state.snapshot)
     grace_s = FAILURE_GRACE_S if stats.failures >= FAILURES_MIN and not was_dead else math.inf
     counts = f"{stats.failures} of {stats.requests} requests to {route.url}"
@@ -251,6 +275,7 @@ def _build_failure_symptom(
     topic = f"failing port {route.port}"
     if was_dead and any(count.state is SlotState.UNKNOWN for count in state.count_slots([key])):
         topic, _ = build_dead_port_key(key, route.port)  # a silent node ends no problem
+    dependencies = list_dependencies(state.snapshot, key)
     return Symptom(
         topic,
         grace_s,

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dray.errors import FailedPrecondition
+from dray.scheduler.state.core.ingress.routes import list_routes
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import EntrySettings
 
@@ -54,7 +55,7 @@ def _list_settings(
                 path = mount.server_directory.key
                 name = f"the server's directory {path} of {key.project}"
                 yield _SERVER_DIRECTORIES, name, f"`dray up --place {path}=copy`"
-        for route in record.spec.dray.ingress:
+        for route in list_routes(snapshot, key):
             if route.is_closed:
                 remedy = f"deploy {key.project} without {route.url}, or without its restriction"
                 yield _CLOSED_ROUTES, f"the closed route {route.url}", remedy

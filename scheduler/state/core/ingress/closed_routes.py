@@ -2,19 +2,43 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_network
+from typing import Final, NamedTuple
 
 from dray.addresses import is_loopback
 from dray.cluster.ingress import PROXY, proxy_options_of
-from dray.cluster.revisions import find_serving_route
-from dray.cluster.route_locks import is_restricted
+from dray.cluster.route_locks import find_serving_route, is_restricted
 from dray.errors import FailedPrecondition
-from dray.model import IngressRoute, NetworkMode, NodeCondition, ServiceSpec
+from dray.model import (
+    IngressRoute,
+    NetworkMode,
+    NodeCondition,
+    ServiceKey,
+    ServiceRevision,
+    ServiceSpec,
+)
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views.text import join_truncated
 from dray.wire_versions import WireMinor
+
+_NAMES_SHOWN_MAX: Final = 5
+
+
+class _Bypass(NamedTuple):
+    """A way around a closed route.
+
+    Attributes:
+        is_serious: It is open to all, and leads to the same container port. Any other, such as the
+            port of SSH, is usually intended, so it is reported only when it is new.
+    """
+
+    url: str
+    way: str
+    is_serious: bool
 
 
 def check_new_closed_routes(
@@ -56,20 +80,59 @@ def _list_closed_urls(services: Iterable[ServiceSpec]) -> set[str]:
 
 
 def list_route_warnings(before: Snapshot, after: Snapshot, project: str) -> Iterator[str]:
-    """Yield what a write leaves open that was closed, or that looks closed."""
+    """Yield what a deployment opens, or leaves open although it looks closed."""
     old = {name: record.spec for name, record in services_of(before, project).items()}
-    for name, record in services_of(after, project).items():
-        known = dict(_find_bypasses(old[name])) if name in old else {}
-        # Another port, such as that of SSH, is usually open on purpose, so it is named only once.
-        for text, is_same_port in dict(_find_bypasses(record.spec)).items():
-            if is_same_port or text not in known:
-                yield text
-        for closed in filter(is_restricted, old[name].dray.ingress if name in old else ()):
-            serving = find_serving_route(record.spec.dray.ingress, closed)
+    new = {name: record.spec for name, record in services_of(after, project).items()}
+    for name in sorted(old.keys() & new.keys()):
+        for closed in filter(is_restricted, old[name].dray.ingress):
+            serving = find_serving_route(new[name].dray.ingress, closed)
             if serving and not is_restricted(serving):
-                yield f"{closed.url} is no longer closed by allow or forward_auth"
-        for route in record.spec.dray.ingress:
+                yield f"this deployment opens {closed.url}: it drops allow or forward_auth"
+    for name, service in new.items():
+        known = set(_find_bypasses(old[name])) if name in old else set()
+        ways_by_url: defaultdict[str, dict[str, None]] = defaultdict(dict)
+        for bypass in _find_bypasses(service):
+            if bypass.is_serious or bypass not in known:
+                ways_by_url[bypass.url][bypass.way] = None
+        for url, ways in ways_by_url.items():
+            through = join_truncated(list(ways), _NAMES_SHOWN_MAX)
+            yield f"{name} can be reached without the restriction of {url}, through {through}"
+        for route in service.dray.ingress:
             yield from list_balancer_warnings(after, route.url, route.allow)
+
+
+def list_lost_auth_warnings(before: Snapshot, after: Snapshot) -> Iterator[str]:
+    """Yield the authentication services that a write has stopped or removed, with their users."""
+
+    def is_running(snapshot: Snapshot, key: ServiceKey) -> bool:
+        return key in snapshot.services and not snapshot.services[key].spec.is_stopped
+
+    users_by_service: defaultdict[ServiceKey, set[str]] = defaultdict(set)
+    for key, record in after.services.items():
+        for auth in filter(None, (route.forward_auth for route in record.spec.dray.ingress)):
+            asked = auth.resolve_service(key.project)
+            if (
+                is_running(after, key)
+                and is_running(before, asked)
+                and not is_running(after, asked)
+            ):
+                users_by_service[asked].add(f"{key.project}/{key.service}")
+    for asked, users in users_by_service.items():
+        yield (
+            f"without {asked.project}/{asked.service}, routes with forward_auth respond with 503: "
+            f"those of {join_truncated(sorted(users), _NAMES_SHOWN_MAX)}"
+        )
+
+
+def list_kept_restrictions(before: Snapshot, after: Snapshot, project: str) -> Iterator[str]:
+    """Yield the routes that a revert has left as closed as they were."""
+    for key, record in after.services.items():
+        if key.project != project or record == before.services.get(key):
+            continue
+        older = before.service_revision(key, ServiceRevision(record.reverted_from))
+        for route in record.spec.dray.ingress:
+            if older and route.is_closed and route not in older.spec.dray.ingress:
+                yield f"{route.url} keeps its current restriction; only `dray up` changes that"
 
 
 def list_stale_proxy_warnings(before: Snapshot, state: ClusterState, project: str) -> Iterator[str]:
@@ -107,21 +170,21 @@ def list_balancer_warnings(snapshot: Snapshot, url: str, allow: Iterable[str]) -
             )
 
 
-def _find_bypasses(service: ServiceSpec) -> Iterator[tuple[str, bool]]:
-    """Yield each way around a closed route, and whether it leads to the same container port."""
+def _find_bypasses(service: ServiceSpec) -> Iterator[_Bypass]:
     routes = service.dray.ingress
     for closed in (route for route in routes if route.is_closed):
-        reaches = f"reaches {service.name} without the restriction of {closed.url}"
         if service.task.network_mode is NetworkMode.HOST:
-            yield f"with network_mode: host, its own port {reaches}", True
+            yield _Bypass(closed.url, "its own ports (network_mode: host)", True)
         for port in service.ports:
             if not is_loopback(port.host_ip):
-                number = port.published or port.target
                 is_same = port.target <= closed.port <= max(port.target, port.target_end)
-                yield f"published port {number} {reaches}; remove it from `ports`", is_same
+                yield _Bypass(
+                    closed.url, f"published port {port.published or port.target}", is_same
+                )
         for other in routes:
             if _can_reach_same_paths(other, closed) and not _is_as_strict(other, closed):
-                yield f"{other.url} {reaches}", other.port == closed.port
+                is_open = not (other.is_closed or other.users)
+                yield _Bypass(closed.url, other.url, is_open and other.port == closed.port)
 
 
 def _can_reach_same_paths(other: IngressRoute, closed: IngressRoute) -> bool:

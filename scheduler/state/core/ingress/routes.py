@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 
 from dray.cluster.ingress import PROXY, Acme, acme_of, is_public
 from dray.cluster.node_messages import IngressCertificate, IngressTarget
-from dray.cluster.route_locks import is_restricted, lock_route
+from dray.cluster.route_locks import is_restricted, keep_restrictions, lock_route
 from dray.cluster.web import WEB_SERVICE
 from dray.model import (
     ContentKind,
@@ -27,6 +27,7 @@ from dray.model import (
     IngressRoute,
     IngressScheme,
     ServiceKey,
+    ServiceRevision,
     ServiceSpec,
 )
 from dray.scheduler.access.core.web_sessions import find_enabled_web
@@ -35,7 +36,7 @@ from dray.scheduler.state.core.symptoms import ProblemKey
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.revisions import find_last_equivalent
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import RouteStatus
+from dray.views import RolloutState, RouteStatus
 
 _T = TypeVar("_T")
 
@@ -86,13 +87,41 @@ def acme_issuer(acme: Acme) -> str:
 
 
 def list_routes(snapshot: Snapshot, key: ServiceKey) -> tuple[IngressRoute, ...]:
-    """Return a service's routes; after a rollback, with the ports of the restored revision."""
+    """Return a service's routes; after a rollback, with the ports of the restored revision.
+
+    They keep an earlier release's restrictions for as long as its tasks run, or may run again.
+    """
     record = snapshot.services[key]
     routes, target = record.spec.dray.ingress, target_revision(record, snapshot.rollouts.get(key))
+    if routes and (earlier := _find_closed_predecessor(snapshot, key)):
+        routes = keep_restrictions(routes, earlier.dray.ingress, overrides=False)
     if target == record.revision or not (restored := find_last_equivalent(snapshot, key, target)):
         return routes
     ports = {route.url: route.port for route in restored.spec.dray.ingress}
     return tuple(replace(route, port=ports.get(route.url, route.port)) for route in routes)
+
+
+def _find_closed_predecessor(snapshot: Snapshot, key: ServiceKey) -> ServiceSpec | None:
+    """Return the release that an unfinished or failed update replaces, if it has a closed route."""
+    record, rollout = snapshot.services[key], snapshot.rollouts.get(key)
+    is_planned = rollout is not None and rollout.to_revision == record.revision
+    if rollout is not None and rollout.state is not RolloutState.COMPLETED:
+        earlier = find_last_equivalent(snapshot, key, rollout.from_revision)
+    elif is_planned:
+        return None
+    else:
+        earlier = snapshot.service_revision(key, ServiceRevision(record.revision - 1))
+    if earlier is None or not any(route.is_closed for route in earlier.spec.dray.ingress):
+        return None
+    if record.spec.keeps_tasks_of(earlier.spec):
+        return None
+    # The leader plans an update only if there are tasks to replace.
+    is_due = is_planned or any(
+        task.slot.service_key == key and task.service_revision <= earlier.revision and not task.stop
+        for assignment in snapshot.assignments.values()
+        for task in assignment.tasks
+    )
+    return earlier.spec if is_due else None
 
 
 def _iter_service_routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, IngressRoute]]:

@@ -38,6 +38,7 @@ KEY_LINE, ROUTE_LINE = 8, 6
         ("forward_auth: http://auth:4180", KEY_LINE),
         ("forward_auth: {service: web, port: 80, header: [A]}", KEY_LINE),
         ("forward_auth: {service: auht, port: 80}", ROUTE_LINE),
+        ("forward_auth: {service: web, port: 80}", ROUTE_LINE),
         ("forward_auth: {service: a/b/c, port: 80}", KEY_LINE),
         ("forward_auth: {service: web, port: 80, path: '/{env.KEY}'}", KEY_LINE),
         ("forward_auth: {service: web, port: 80, headers: ['X-*']}", KEY_LINE),

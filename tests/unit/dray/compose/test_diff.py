@@ -185,3 +185,15 @@ def test_routes_are_shown_as_urls() -> None:
     assert found.changes == (
         Change("services.web.x-dray.ingress", old, f"{old} (timeout: 30s, sticky: true)"),
     )
+
+
+def test_only_changed_routes_are_shown_with_their_authentication_service() -> None:
+    """Its name is no secret."""
+    route = {"host": "a.test", "port": 80}
+    closed = {**route, "forward_auth": {"service": "sso/b", "port": 81}}
+    before, after = (_project({"x-dray": {"ingress": ["b.test:80", r]}}) for r in (route, closed))
+    (found,) = diff_projects(before, after).services
+    old = "https://a.test -> port 80"
+    assert found.changes == (
+        Change("services.web.x-dray.ingress", old, f"{old} (forward_auth by sso/b port=81)"),
+    )

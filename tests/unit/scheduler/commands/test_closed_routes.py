@@ -12,11 +12,17 @@ from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ForwardAuth, IngressRoute, IngressScheme, NetworkSpec, PublishedPort
 from dray.scheduler.features.upgrades.core.stranded import check_nothing_is_stranded
 from dray.scheduler.state.core.ingress import routes as routes_module
-from dray.scheduler.state.core.ingress.closed_routes import list_route_warnings
+from dray.scheduler.state.core.ingress.closed_routes import (
+    list_lost_auth_warnings,
+    list_route_warnings,
+)
 from dray.scheduler.store.core.codec import decode_as, encode
+from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.web_records import WebRecord
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
+from dray.views import RolloutState
+from tests.support.builders import a_key, a_snapshot, a_task
 from tests.unit.scheduler.commands.cluster import HOST, Cluster, build_project, route
 
 OFFICE = ("192.0.2.0/24",)
@@ -59,6 +65,7 @@ def test_a_rollback_of_dray_is_refused_while_something_is_closed():
     [
         ([route("/admin", compress=True)], [replace(ADMIN, compress=True)]),
         ([route("/admin", allow=("0.0.0.0/0",))], [ADMIN]),
+        ([route(allow=OFFICE)], [route(allow=OFFICE)]),
         ([replace(route(), port=81)], [replace(route(), port=81), replace(ADMIN, port=81)]),
         ([route(host="*.example.test")], [route(host="*.example.test"), ADMIN]),
         ([route("/api")], [route("/api")]),
@@ -114,10 +121,11 @@ def test_another_teams_authentication_service_must_be_on_a_shared_network():
     ],
 )
 def test_a_way_around_a_closed_route_is_reported(part, is_bypass):
-    """At each deployment."""
+    """With one line for the closed route."""
     cluster = Cluster()
+    before = cluster.snapshot
     cluster.up("root", "shop", ADMIN, part)
-    warnings = list(list_route_warnings(cluster.snapshot, cluster.snapshot, "shop"))
+    warnings = list(list_route_warnings(before, cluster.snapshot, "shop"))
     assert [ADMIN.url in text for text in warnings] == [True] * is_bypass
 
 
@@ -129,3 +137,42 @@ def test_opening_a_route_and_publishing_another_port_are_reported_once():
             before = cluster.snapshot
             cluster.up("root", "shop", *parts)
             assert len(list(list_route_warnings(before, cluster.snapshot, "shop"))) == count
+
+
+@pytest.mark.parametrize(
+    ("state", "has_task", "is_closed"),
+    [
+        (None, True, True),  # the leader has not planned the update yet
+        (None, False, False),
+        (RolloutState.RUNNING, False, True),
+        (RolloutState.PAUSED, True, True),
+        (RolloutState.ROLLED_BACK, True, True),
+        (RolloutState.COMPLETED, False, False),
+    ],
+)
+def test_an_update_opens_a_route_only_when_it_has_succeeded(state, has_task, is_closed):
+    """The old release may rely on the restriction. Without new tasks, it opens at once."""
+    cluster = Cluster()
+    cluster.up("root", "shop", route(), ADMIN)
+    assignments = a_snapshot(tasks={1: [a_task(1)] * has_task}).assignments
+    closed = cluster.snapshot = replace(cluster.snapshot, assignments=assignments)
+    cluster.up("root", "shop", route())
+    assert routes_module.list_routes(cluster.snapshot, a_key()) == (route(),)
+    cluster.snapshot = closed
+    cluster.up("root", "shop", route(), image="web:2")
+    rollouts = {a_key(): RolloutVerdict(a_key(), state, 1, 2)} if state else {}
+    routes = routes_module.list_routes(replace(cluster.snapshot, rollouts=rollouts), a_key())
+    assert routes == (route(), *[ADMIN] * is_closed)
+
+
+def test_removing_an_authentication_service_names_its_users():
+    """Other writes say nothing."""
+    cluster = Cluster()
+    cluster.up("root", "bank")
+    cluster.up("root", "shop", BEHIND_BANK)
+    before = cluster.snapshot
+    after = replace(before, services={a_key(): before.services[a_key()]})
+    (warning,) = list_lost_auth_warnings(before, after)
+    assert "bank/web" in warning
+    assert "shop/web" in warning
+    assert not list(list_lost_auth_warnings(after, after))

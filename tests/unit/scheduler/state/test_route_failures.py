@@ -10,6 +10,7 @@ from dray.model import (
     DURATIONS_S,
     AttemptReport,
     AttemptState,
+    ForwardAuth,
     Health,
     IngressRoute,
     NodeCondition,
@@ -203,3 +204,20 @@ def test_only_the_errors_of_tasks_that_still_run_count(task, count):
     site.counts = replace(site.counts, task_id=task_id(task))
     site.run(30, requests=20, errors=20)
     assert list(map(len, site.diagnose())) == [count, 0]
+
+
+@pytest.mark.parametrize(
+    ("auth", "cause"),
+    [
+        (ForwardAuth("sso/auth", 80), "cannot ask sso/auth: it is not deployed"),
+        (ForwardAuth("web", 81, "/check"), "cannot ask shop/web: no container listens on port 81"),
+        (ForwardAuth("web", 8081, "/check"), None),
+    ],
+)
+def test_an_authentication_service_that_cannot_respond_is_a_problem(auth, cause):
+    """Even without requests."""
+    site = Site((8081,))
+    service = a_service(dray=ServiceExtensions(ingress=(replace(ROUTE, forward_auth=auth),)))
+    services = {**site.snapshot.services, a_key(): a_record(service)}
+    site.snapshot = replace(site.snapshot, services=services)
+    assert [cause in message for message in site.run(75)] == ([True] if cause else [])
