@@ -20,7 +20,7 @@ from tests.contract.client.directory_nodes import two_nodes
 from tests.support.builders import node_id
 
 MANUAL = Path(__file__).parents[3] / "docs/guides/local-directories.md"
-SECTION = MANUAL.read_text().partition("## Where the files are")[2].partition("\n## ")[0]
+SECTION = MANUAL.read_text().partition("## Where the files are")[2].partition("\n#")[0]
 ROWS = re.findall(r"(?m)^\| ([^|]*`[^|]*) \| ([^|]*) \| ([^|]*) \|$", SECTION)
 # Each example of a row is run.
 CASES = [(mount, *row[1:]) for row in ROWS for mount in re.findall(r"`(\S+:/\S+)`", row[0])]
