@@ -250,8 +250,7 @@ async def resolve_local_mounts(
     written = loaded.project
     files = LocalMountSources(directory, read_mount_source, loaded.local_sources, os.path.islink)
     notices.add(await check_trusted_ranges(client, written, files))
-    mounts = (bind.mount for bind in iter_bind_mounts(written))
-    if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
+    if not await asyncio.to_thread(_has_local_mounts, written, files):
         _check_requested_places(written, files, options)
         if options.all_notices:
             notices.add(list_mount_notes(written, written, files, {}, services))
@@ -298,6 +297,10 @@ async def resolve_local_mounts(
     project = await asyncio.to_thread(record_places, written, project, files)
     _check_requested_places(project, files, options)
     return dataclasses.replace(loaded, project=project), directories if plan.paths else None
+
+
+def _has_local_mounts(project: ProjectSpec, files: LocalMountSources) -> bool:
+    return any(files.is_local_bind_mount(bind.mount) for bind in iter_bind_mounts(project))
 
 
 def _check_modes(notices: NoticeLog, directory: str, cluster: ClusterFacts) -> tuple[int, int]:
