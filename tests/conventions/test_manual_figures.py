@@ -58,7 +58,7 @@ def read_page(name):
     return " ".join((tree.TOP / f"docs/{name}.md").read_text().split())
 
 
-@pytest.mark.parametrize("row", FIGURES.strip().splitlines(), ids=lambda row: row.split(".")[-1])
+@pytest.mark.parametrize("row", FIGURES.strip().splitlines())
 def test_a_page_has_the_value_of_the_code(row):
     """If this fails, correct the page, or the row if only the words have changed."""
     page, words, constant = row.split(" | ")
