@@ -102,5 +102,6 @@ def test_only_known_modules_write_unescaped_text() -> None:
         "base/render.py",
         "terminal/status_line.py",
         "terminal/attach.py",
+        "workflows/listings/resources.py",  # only the sequence that clears the screen
         "workflows/logs/job_output.py",
     }
