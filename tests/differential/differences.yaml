@@ -278,6 +278,34 @@ create-makes-no-container:
   compose: "`create` and `up --no-start` make containers and volumes, and leave a changed service stopped"
   dray: stores the services as stopped, and makes their containers at their start; updates those that run, and leaves out new jobs and global services
   reason: a replica has no node before it starts, and a healthy service is not stopped
+  says: created at their first start
+
+scaling-up-updates:
+  scope: commands
+  compose: "`up --no-recreate --scale web=2` starts a changed service beside its old container"
+  dray: also replaces the old container, in a rolling update; only `dray up` keeps the old definition
+  reason: a service has one definition, and scripts use these flags to deploy without downtime
+  says: replaced
+
+removed-service-keeps-its-volume:
+  scope: commands
+  compose: "after `rm` or `down SERVICE`, `docker volume rm` removes the service's volume"
+  dray: keeps it in use until the whole project is down; `dray volume rm` removes it
+  reason: "`docker volume prune` must not delete the data of a deployed project"
+  says: in use
+
+no-pause:
+  scope: commands
+  compose: "`pause` freezes containers, for example while a script copies their volumes"
+  dray: refuses it; use `stop` and `start`, or [dray's backups](../guides/backups.md), which pause for a moment
+  reason: a frozen replica serves nothing, and the cluster would not replace it
+  says: cannot be paused
+
+ls-has-relative-paths:
+  scope: commands
+  compose: "`ls` has the absolute paths of the Compose files"
+  dray: has them relative to the project directory
+  reason: a project can be deployed from any checkout, on any computer
   says: ""
 
 kill-is-a-stop:
@@ -361,6 +389,6 @@ local-images-are-not-followed:
 
 local-files-are-copied:
   compose: mounts a local file, so containers see an edit at once
-  dray: "[sends it](#bind-mounts-of-local-paths) with each `up`, unless it is a node's own directory. A read-only mount becomes a copy, and an edit replaces the containers. A writable one usually becomes a volume, so what containers write stays in the cluster"
+  dray: "[sends it](../guides/local-directories.md#which-paths-are-local) with each `up`, unless it is a node's own directory. A read-only mount becomes a copy, and an edit replaces the containers. A writable one usually becomes a volume, so what containers write stays in the cluster"
   reason: other nodes do not have the file
   says: an edit needs another

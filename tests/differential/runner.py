@@ -26,7 +26,7 @@ from tests.lab.errors import LabError
 from tests.lab.registry import LAB_PORT
 from tests.lab.wait import wait_for
 
-STEP_TIMEOUT_S = 120
+STEP_TIMEOUT_S = 300  # a step may be a whole script
 SETTLE_TIMEOUT_S = 40
 STABLE_S = 3
 EVENT_POLL_S = 0.5

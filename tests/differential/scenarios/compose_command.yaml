@@ -136,3 +136,78 @@ compose-pushes-and-removes-images:
     - compose up -d >&2; compose down --rmi local; docker images -q $PROJECT-unnamed | wc -l; docker images -q $REGISTRY/$PROJECT:1 | wc -l
     - compose down --rmi all; docker images -q $REGISTRY/$PROJECT:1 | wc -l
     - compose build --ssh default=/no/such/key missing
+
+compose-output-that-scripts-parse:
+  compose:
+    services:
+      web: {<<: *idle, ports: ["${PORT}:80"], depends_on: [db], labels: {a: b}, healthcheck: {test: [CMD, "true"], interval: 1s}}
+      db: {<<: *box, command: [sh, -c, "echo out; sleep 0.2; echo err: x >&2; exec sleep 9999"], expose: [5432], x-dray: {wait_for_ports: false}}
+      seed: {<<: *box, command: [sh, -c, "exit 3"]}
+  steps:
+    - {do: compose up -d; compose up --wait web >&2, settle: true}
+    - compose ps web -q | wc -l; compose ps --format '{{.Status}}' web | grep -o '(healthy)'; compose ps --format '{{.Health}}' web
+    - compose ps -a --format '{{.Service}} {{.State}} {{.ExitCode}}'; compose ps -a | grep -o 'Exited (3)'; compose ps -q seed; compose ps --status=exited --services
+    - compose ps --format '{{.Service}} {{.Label "com.docker.compose.service"}} {{.Label "a"}}'
+    - compose ps --format '{{range .Publishers}}{{.TargetPort}} {{end}}' web | cut -d' ' -f1
+    - compose ps --format '{{.Ports}}' db; compose ps --format '{{json .State}}' db; compose ps --format 'table {{.Name}}\t{{.Service}}'
+    - compose port web 80; compose port web 81; echo $?
+    - compose logs --no-color --tail=1 db; compose logs --no-log-prefix db 2>/dev/null; compose logs --since 1h -n 5 db | wc -l; compose logs -t db | sed 's/[0-9]/0/g'
+    - compose logs nope; echo $?; compose exec -T seed true; echo $?; compose exec -T nope true; echo $?; compose exec -T web /missing >/dev/null; echo $?
+    - for verb in stop start restart kill "rm -f" pull build images top; do compose $verb nope >/dev/null 2>&1; echo $verb $?; done
+    - do: compose config --services | grep -v seed; compose ls -q | grep -c $PROJECT; compose ls --format json | grep -c "$PWD/compose.yaml"
+      differs: {ls-has-relative-paths: [exit, stdout]}
+
+compose-commands-before-the-first-up:
+  compose: {services: {web: {<<: *idle, volumes: ["data:/data"]}}, volumes: {data: {}}}
+  steps:
+    - for verb in ps "ps -q web" "ps --services" "ps --format json" "logs web" stop "stop web" start "start web" restart "restart web" kill "kill -s HUP web" "rm -f" "rm -sf web" "down web" down "down --rmi all nope" "exec -T web true" "port web 80" images top "cp web:/x ." "wait web"; do compose $verb 2>/dev/null | tr -s ' '; echo "$verb $?"; done
+
+compose-variables-select-the-project:
+  files:
+    deploy/base.yml: {services: {web: {<<: *idle, environment: {V: "${V:-none}"}}, tools: {<<: *idle, profiles: [tools]}}}
+    deploy/more.yml: {services: {more: *idle}}
+    prod.env: "V=prod\n"
+    .env: "COMPOSE_FILE=deploy/base.yml:deploy/more.yml\nCOMPOSE_PROJECT_NAME=${PROJECT}\nCOMPOSE_HTTP_TIMEOUT=200\n"
+  steps:
+    - COMPOSE_PROFILES=tools COMPOSE_BAKE=true DOCKER_BUILDKIT=1 compose up -d --quiet-pull
+    - compose ps --services; compose exec -T tools true; compose logs tools; compose restart tools
+    - compose --project-directory . -p $PROJECT --env-file prod.env -f deploy/base.yml --ansi never --progress plain up -d --remove-orphans web
+    - cd /; compose -p $PROJECT exec -T web sh -c 'echo $V'; compose -p $PROJECT stop; compose -p $PROJECT start
+    - cat deploy/base.yml | compose -p $PROJECT -f - up -d; cat deploy/base.yml | compose -p $PROJECT -f - ps --services
+    - compose --profile '*' down --timeout 1
+
+compose-restores-with-stopped-containers:
+  compose:
+    services:
+      db: {<<: *idle, volumes: ["data:/data"], deploy: {placement: {constraints: [node.hostname == host1]}}}
+      web: {<<: *idle, depends_on: [db]}
+    volumes: {data: {}}
+  steps:
+    - compose up -d; compose stop; echo one >dump; compose cp dump db:/data/one; compose cp db:/data/one back; cat back
+    - docker run --rm --volumes-from $(compose ps -aq db) dray-test/busybox:1 cat /data/one
+    - echo two | compose run --rm --no-deps -T --entrypoint '' -v $PWD:/backup db sh -c 'cat >/data/two; cp /data/two /backup'; cat two
+    - compose start db; compose exec -T db ls /data
+    - compose rm -sf db >&2; docker ps -aq -f name=^$PROJECT-db | wc -l; compose up -d; compose exec -T db ls /data
+    - id=$(compose run -d db sleep 5); docker inspect -f '{{.State.Running}}' $id; compose down --remove-orphans
+
+compose-takes-deprecated-flags:
+  compose: {services: {web: {init: true, command: [sleep, "9999"], build: .}}}
+  files: {Dockerfile: "FROM dray-test/busybox:1\n"}
+  steps:
+    - compose build --parallel --force-rm --compress --progress plain -m 1g >&2; echo $?; compose build --no-rm --progress=quiet --builder default >&2
+    - compose run --rm --labels a=b --volumes $PWD:/here:ro web ls /here/Dockerfile 2>&1 | tail -1
+    - compose --version | cut -d' ' -f1-3; compose -v | cut -d' ' -f1-3; compose --workdir . config --services
+    - compose down --volume
+
+compose-scales-up-with-the-new-definition:
+  compose: {services: {web: {<<: *idle, environment: {V: "${V:-1}"}}, other: {<<: *idle, environment: {V: "${V:-1}"}}}}
+  steps:
+    - compose up -d
+    - {do: V=2 compose up -d --no-recreate --scale web=2, differs: {scaling-up-updates: [containers]}}
+    - compose exec --index 2 web sh -c 'echo $V'; compose exec other sh -c 'echo $V'
+
+compose-rm-leaves-the-volume-in-use:
+  compose: {services: {db: {<<: *idle, volumes: ["data:/data"], deploy: {placement: {constraints: [node.hostname == host1]}}}}, volumes: {data: {}}}
+  steps:
+    - compose up -d; compose rm -sf db >&2
+    - {do: "docker volume rm ${PROJECT}_data >&2", differs: {removed-service-keeps-its-volume: [exit]}}

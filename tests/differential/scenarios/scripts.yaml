@@ -1,4 +1,4 @@
-# The order of commands in 40 public scripts for deployments, upgrades, backups and cron jobs, on a
+# The order of commands in 60 public scripts for deployments, upgrades, backups and cron jobs, on a
 # stand-in project. A script that calls `docker` itself needs the containers on its own host.
 
 x-parts:
@@ -255,15 +255,15 @@ script-b07:
     - *start
     - set -e; compose ps --filter status=running | grep -c $PROJECT; compose stop; for v in $(docker volume ls -q --filter label=com.docker.compose.project=$PROJECT); do docker run --rm -v $v:/d dray-test/busybox:1 cat /d/table; done; compose up -d
 
-# `docker start` finds no container after `create`, so this one fails under dray.
+# `docker start` finds no container after `create`, so dray restores nothing.
 script-b08:
   compose: *pulled
   files: *files
   steps:
     - *start
     - docker exec ${PROJECT}_db cat /data/table | gzip >dump.gz; zcat dump.gz
-    - do: compose down -v; compose pull; compose create; docker start ${PROJECT}_db >&2 && zcat dump.gz | docker exec -i ${PROJECT}_db sh -c 'cat >/data/table' && compose up -d
-      differs: {create-makes-no-container: [exit, containers, volumes]}
+    - do: compose down -v; compose pull; compose create; docker start ${PROJECT}_db >&2; zcat dump.gz | docker exec -i ${PROJECT}_db sh -c 'cat >/data/table'; compose up -d
+      differs: {create-makes-no-container: [volumes]}
 
 script-c01:
   compose: *pulled
@@ -295,3 +295,176 @@ script-c05:
   compose: *pulled
   files: *files
   steps: [*start, "compose exec -T -u 1000 db sh -c 'id -u; cat /data/table'"]
+
+# Twenty further scripts: the first results of searches for deployments, certificate renewals,
+# backups, restores and units. The search named no repository for the last three.
+
+# ajayvignesh01/server-tradeloop, upgrade.sh
+further-01:
+  compose: {services: {web: {<<: [*serving, *here], build: app}}}
+  files: *files
+  steps:
+    - compose up -d >&2
+    - do: |
+        ./edit; old=$(docker ps -q -f name=$PROJECT-web | tail -1)
+        compose up -d --no-deps --scale web=2 --no-recreate web --build >&2
+        docker stop $old >&2; docker rm $old >&2
+        compose up -d --no-deps --scale web=1 --no-recreate web
+        compose exec -T web sh -c 'echo $RELEASE'
+      ignore: [containers]  # Compose keeps the replica with the number 2
+
+# atshelchin/sndra-link, deploy-zero-downtime.sh
+further-02:
+  compose: *built
+  files: *files
+  steps: [*start-built, "set -e; ./edit; compose up -d --build --no-deps web >&2; compose ps | awk '{print $1, $2}'", *release]
+
+# homoludens/bookmarko, deploy_zero_downtime.sh
+further-03:
+  compose: *built
+  files: *files
+  steps:
+    - *start-built
+    - ./edit; compose build >&2; compose up -d --no-deps --remove-orphans --build >&2; docker image prune -f --filter label=owner=$PROJECT >&2; compose ps | wc -l
+    - *release
+
+# DEVENWAGH/dsatreknext, zero-downtime.sh
+further-04:
+  compose: {services: {one: &app {<<: *serving, build: app}, two: *app, proxy: {<<: *idle, depends_on: [one, two]}}}
+  files: *files
+  steps:
+    - compose up -d >&2
+    - ./edit; compose build --no-cache >&2; for s in one two; do compose up -d --no-deps $s; compose exec one sh -c 'echo $RELEASE'; compose exec two sh -c 'echo $RELEASE'; done; compose exec proxy true
+
+# olonok69/test_claude_pa, renew-cert.sh
+further-05:
+  compose: {services: {proxy: {<<: [*idle, *here], volumes: ["./certs:/certs:ro"]}}}
+  files: {certs/cert: "old\n"}
+  steps:
+    - compose up -d
+    - docker run --rm -v $PWD/certs:/certs dray-test/busybox:1 sh -c 'echo new >/certs/cert'; compose restart proxy
+    - compose exec -T proxy cat /certs/cert
+
+# aradyuk/lets_encrypt-nginx-jenkins, lets_ecrypt/lets_encrypt_renew.sh
+further-06:
+  compose:
+    services:
+      proxy: &reloading
+        <<: [*box, *here]
+        container_name: ${PROJECT}_proxy
+        command: [sh, -c, 'trap "cat /certs/cert" HUP; trap exit TERM; echo ready; while :; do sleep 1 & wait; done']
+        volumes: ["certs:/certs"]
+    volumes: {certs: {name: "${PROJECT}certs", external: true}}
+  steps:
+    - docker volume create ${PROJECT}certs; compose up -d; eventually sh -c 'compose logs | grep ready'
+    - docker run --rm -v ${PROJECT}certs:/certs dray-test/busybox:1 sh -c 'echo new >/certs/cert'; compose kill -s HUP proxy
+    - eventually sh -c 'compose logs | grep new'
+
+# Woofka/nginx, ssl-renew.sh
+further-07:
+  compose: &renewed
+    services:
+      proxy: {<<: *reloading, volumes: ["./certs:/certs:ro"]}
+      certbot: {<<: *box, restart: "no", entrypoint: [sh, -c, '[ "$$0" != renew ] || echo new >/certs/cert'], volumes: ["./certs:/certs"]}
+  files: {certs/cert: "old\n"}
+  steps:
+    - {do: compose up -d, settle: true}
+    - file=$PWD/compose.yaml; cd /; compose -f $file run certbot renew --dry-run && docker exec ${PROJECT}_proxy cat /certs/cert; cat ${file%/*}/certs/cert
+
+# rudnovd/laundry-labels-app-api, ssl_renew.sh
+further-08:
+  compose: *renewed
+  files: {certs/cert: "old\n"}
+  steps:
+    - {do: compose up -d, settle: true}
+    - compose -f $PWD/compose.yaml run certbot renew --dry-run && compose -f $PWD/compose.yaml kill -s SIGHUP proxy
+    - eventually sh -c 'compose logs proxy | grep new'
+
+# qatrackplus/qatrackplus, deploy/dockerised/update-from-bitbucket.sh
+further-09:
+  compose: *built
+  files: *files
+  steps: [*start-built, "./edit; compose build >&2; compose up -d; compose run web sh -c 'echo $RELEASE && echo static'", *release]
+
+# TeamNameBE/Ctf-Platform, build.sh
+further-10:
+  compose: {services: {web: {<<: *serving, build: app, volumes: ["static:/static"]}, proxy: {<<: *idle, depends_on: [web], volumes: ["static:/static"]}}, volumes: {static: {}}}
+  files: *files
+  steps:
+    - compose up -d >&2
+    - ./edit; compose up -d --build >&2; compose exec web sh -c 'echo $RELEASE >/static/file'; compose restart proxy
+
+# mateusznowakdev/solar, update.sh
+further-11:
+  compose: {services: {db: *db, web: {<<: [*builder, *here]}}, volumes: {data: {}}}
+  files: *files
+  steps: [*start-built, "set -e; ./edit; compose up -d --build --force-recreate >&2; docker exec $PROJECT-web-1 sh -c 'echo $RELEASE'"]
+
+# wseis/qmra, infra/deployment_scripts/04_deploy_latest.sh
+further-12:
+  compose: *built
+  files: *files
+  steps: [*start-built, set -e; ./edit; compose down; ./attached 2 --build]
+
+# itzg/docker-minecraft-server, backup-volumes.sh
+further-13:
+  compose: *pulled
+  files: *files
+  steps:
+    - *start
+    - do: compose pause; for v in $(docker volume ls -q | grep ^$PROJECT); do docker run --rm -v $v:/d dray-test/busybox:1 cat /d/table; done; compose unpause
+      differs: {no-pause: [exit]}
+
+# robert0714/redmiine-docker-compose, README.md (a unit)
+further-14:
+  compose: *pulled
+  files: *files
+  steps:
+    - *start
+    - compose down -v && compose rm -fv >&2 && { docker volume ls -qf name=${PROJECT}_ | wc -l; compose up >log 2>&1 & eventually grep -c '^web-1 *| ready' log; compose down -v; wait $! || { cat log >&2; false; }; }
+
+# jasonghlin/ConnectNow, practice/videoSrt/unitfile.bash
+further-15:
+  compose: *pulled
+  files: *files
+  steps:
+    - ./publish 1; compose -f $PWD/compose.yaml up db >log 2>&1 & eventually grep -c '| ready' log; compose -f $PWD/compose.yaml restart db; compose -f $PWD/compose.yaml down; wait $!
+
+# phillwatson/one-stop, db-restore.sh
+further-16:
+  compose: *pulled
+  files: {<<: *files, backup/dump: "restored\n", restore.yaml: {services: {db: {<<: *db, volumes: ["data:/data", "./backup:/backup"]}}, volumes: {data: {}}}}
+  steps:
+    - *start
+    - compose -f restore.yaml up -d db; terminal compose -f restore.yaml exec -it db cp /backup/dump /data/table >&2; compose -f restore.yaml down
+
+# fake364/faketerest, scripts/run_project.sh
+further-17:
+  compose: {services: {db: {<<: *box, command: [httpd, -f, -h, /etc], ports: ["${PORT}:80"]}}}
+  steps:
+    - compose up -d
+    - compose down; compose up -d; $PYTHON -c "import urllib.request as r; print(r.urlopen('http://localhost:$PORT/hostname').status)"
+
+# A unit that removes what is left before it starts, and when it stops.
+further-18:
+  compose: *pulled
+  files: *files
+  steps:
+    - *start
+    - compose kill; compose rm -fv >&2; compose down; compose up --force-recreate >log 2>&1 & eventually grep -c '^web-1 *| ready' log; compose stop; compose rm -fv >&2; wait $!
+
+# A unit with a reload.
+further-19:
+  compose: *pulled
+  files: *files
+  steps:
+    - ./publish 1; compose pull --quiet --parallel && compose up -d
+    - ./publish 2; compose pull --quiet --parallel && compose up -d
+    - *release
+
+# A restore for development.
+further-20:
+  compose: *pulled
+  files: {<<: *files, dump: "restored\n"}
+  steps:
+    - compose up db --no-deps --wait -d; compose cp dump db:/dump; terminal compose exec -it -e PASSWORD=x db cp /dump /data/table >&2
