@@ -181,7 +181,8 @@ def _shorten(text: str, length_max: int) -> str:
 
 
 def _list_publishers(spec: ServiceSpec) -> list[Row]:
-    return [
+    """Return the published ports, after the single ports that the file only exposes."""
+    published: list[Row] = [
         {
             "URL": port.host_ip or "0.0.0.0",  # noqa: S104 - printed, not bound
             "TargetPort": port.target + offset,
@@ -191,9 +192,18 @@ def _list_publishers(spec: ServiceSpec) -> list[Row]:
         for port in spec.ports
         for offset in range(port.count)
     ]
+    taken = {(str(port["TargetPort"]), port["Protocol"]) for port in published}
+    parts = (text.partition("/") for text in spec.task.expose)
+    exposed = {(number, protocol or "tcp") for number, _, protocol in parts if number.isdecimal()}
+    return [
+        {"URL": "", "TargetPort": int(number), "PublishedPort": 0, "Protocol": protocol}
+        for number, protocol in sorted(exposed - taken)
+    ] + published
 
 
 def _format_publisher(port: Mapping[str, str]) -> str:
+    if not port["URL"]:
+        return f"{port['TargetPort']}/{port['Protocol']}"
     host = f"[{port['URL']}]" if ":" in port["URL"] else port["URL"]
     return f"{host}:{port['PublishedPort']}->{port['TargetPort']}/{port['Protocol']}"
 

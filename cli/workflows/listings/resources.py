@@ -9,6 +9,7 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import parse_services
 from dray.cli.views.compose import resources
 from dray.cli.views.compose.containers import Container
 from dray.cli.views.compose.formats import Row, dump_json, format_rows
@@ -38,7 +39,7 @@ _CLEAR_SCREEN: Final = "\x1b[2J\x1b[H"
 
 def print_images(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run `dray compose images`."""
-    project, names = select_project(args, context)
+    project, names = parse_services(args.services, args, context)
     rows, skipped = context.call(lambda client: _fetch_image_rows(client, project, names))
     if args.quiet:
         print_lines(context, dict.fromkeys(row["ID"].rpartition(":")[2] for row in rows))
@@ -115,7 +116,7 @@ def print_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def print_processes(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run `dray compose top`."""
-    project, names = select_project(args, context)
+    project, names = parse_services(args.services, args, context)
 
     async def fetch(client: Client) -> list[str]:
         containers = await fetch_containers(client, project, names)

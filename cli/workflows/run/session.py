@@ -43,7 +43,8 @@ async def execute_run(
     """Run a service and return the exit status; an interruption or a failure stops the run.
 
     Args:
-        is_compose: A container that cannot start counts as 1, and not as 125.
+        is_compose: A container that cannot start counts as 1, and not as 125, and a detached run
+            prints its container's id.
     """
     main = asyncio.current_task()
     assert main is not None
@@ -56,7 +57,7 @@ async def execute_run(
     try:
         session = _RunSession(client, context, run, options, await asyncio.shield(creating))
         if is_detached:
-            status = await session.detach()
+            status = await session.detach(prints_id=is_compose)
         else:
             status = await (session.attach() if options.attach else session.follow_logs())
         is_unstarted = status == _NOT_STARTED_EXIT_CODE and not session.has_started
@@ -89,8 +90,9 @@ class _RunSession:
         self._was_stopped = False
         self.has_started = self._has_hook_failed = False
 
-    async def detach(self) -> int:
+    async def detach(self, *, prints_id: bool) -> int:
         """Print the run's name; that of a service from Compose files once it has started."""
+        printed = self._name
         if self._run.is_from_files and not self._run.spec.dray.schedule:
             task = await self._wait_for(AttemptState.RUNNING)
             if not (task and task.observed and task.observed.started_unix_s) and (
@@ -98,7 +100,10 @@ class _RunSession:
             ):
                 return status
             await self._run_hooks()
-        print(self._name, file=self._context.out)
+            if prints_id and task and task.observed and task.observed.container_id:
+                self._context.warn(f"started {self._name}")
+                printed = task.observed.container_id
+        print(printed, file=self._context.out)
         return ExitCode.REFUSED if self._has_hook_failed else ExitCode.CONVERGED
 
     async def follow_logs(self) -> int:

@@ -184,6 +184,14 @@ def test_ps_applies_dockers_formats():
             show(form)
 
 
+def test_ps_lists_the_ports_that_are_only_exposed():
+    """They have no address."""
+    task = replace(a_service().task, expose=("5432", "53/udp", "1-9"))
+    record = a_record(replace(a_service(), task=task))
+    (container,) = list_containers([record], [a_task_view()])
+    assert build_ps_row(container, 190.0, is_truncated=True)["Ports"] == "53/udp, 5432/tcp"
+
+
 def test_sizes_and_durations_are_written_as_docker_does():
     """Scripts compare these texts."""
     seconds = (0.5, 1, 59, 3_600, 47 * 3_600, 20 * 86_400)
