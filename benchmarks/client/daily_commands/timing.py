@@ -194,7 +194,7 @@ def main() -> None:
     time.sleep(SETTLE_S)
     rows, compose_rows = {}, {}
     if "compose" in parts:
-        translated = Tool([dray, "compose", "-p", "scripted"], host, 8082, is_compose=True)
+        translated = Tool([dray, "compose"], host, 8080, is_compose=True)
         compose_rows = time_compose_commands({**tools, "dray_s": translated})
     if {"short", "long"} & set(parts):
         rows["first up"] = time_in_turns(tools, deploy_first, 1)
