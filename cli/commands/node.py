@@ -12,12 +12,12 @@ from dray.cli.base.arguments import add_actions, add_format_flag, add_timeout_fl
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.workflows.remote.flags import add_node_add_arguments, validate_node_add_arguments
-from dray.cluster.fixed_phrases import ANONYMOUS_VOLUME
 from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import Availability
+    from dray.views import UpdateNodeResponse
 
 
 EXAMPLES = {
@@ -216,7 +216,11 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
     def act(args: argparse.Namespace, context: Context) -> ExitCode:
 
         from dray.cli.workflows.diagnostics.changed_files import list_drain_warnings
-        from dray.cli.workflows.wait.drained import DrainProblems, predict_drain_problems
+        from dray.cli.workflows.wait.drained import (
+            DrainProblems,
+            leaves_anonymous_data,
+            predict_drain_problems,
+        )
         from dray.model import Availability
 
         wanted: Availability = Availability[name]
@@ -227,8 +231,8 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
             if is_drained:
                 for warning in context.call(partial(list_drain_warnings, node=node)):
                     context.warn(f"warning: {warning}")
-            warnings = _update_node(context, node, availability=wanted)
-            if any(ANONYMOUS_VOLUME in warning for warning in warnings):  # printed already
+            reply = _update_node(context, node, availability=wanted)
+            if leaves_anonymous_data(reply):  # printed already
                 problems = problems._replace(data_left_behind_warning="")
             effect = f" ({_EFFECT_BY_AVAILABILITY[name]})" if context.out.isatty() else ""
             print(f"node {node}: {wanted.name.lower()}{effect}", file=context.out)
@@ -294,9 +298,9 @@ def _edit_taints(args: argparse.Namespace, context: Context) -> ExitCode:
     return run_taint_command(args, context)
 
 
-def _update_node(context: Context, node: str, **changes: Any) -> tuple[str, ...]:
-    """Change a node; print and return the response's warnings."""
-    return context.call(lambda client: client.update_node(node, **changes)).header.warnings
+def _update_node(context: Context, node: str, **changes: Any) -> UpdateNodeResponse:
+    """Change a node, and print the response's warnings."""
+    return context.call(lambda client: client.update_node(node, **changes))
 
 
 def _remove_nodes(args: argparse.Namespace, context: Context) -> ExitCode:

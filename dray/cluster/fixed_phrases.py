@@ -8,4 +8,3 @@ from __future__ import annotations
 from typing import Final
 
 NO_RESPONSE: Final = "does not respond"  # in the output of `dray join`, which is read over SSH
-ANONYMOUS_VOLUME: Final = "anonymous volume"  # in the warnings of a drain

@@ -63,3 +63,8 @@ def parse_database_losses(warnings: Iterable[str]) -> list[tuple[str, str, str]]
         elif found := re.match(unknown, warning):
             losses.append((found[1], "", warning[found.end() :]))
     return losses
+
+
+def leaves_anonymous_data(warnings: Iterable[str]) -> bool:
+    """Stand in for `UpdateNodeResponse.leaves_anonymous_data`."""
+    return any("anonymous volume" in warning for warning in warnings)

@@ -187,11 +187,14 @@ class UpdateNodeResponse:
         header: The response header.
         node: The node.
         actions: With `dry_run`: what the leader would do.
+        leaves_anonymous_data: A drain leaves the files of an anonymous volume behind, and a warning
+            in `header` names them. False before `wire_minor` 20.
     """
 
     header: ResponseHeader = NO_HEADER
     node: Node | None = None
     actions: tuple[PlannedAction, ...] = ()
+    leaves_anonymous_data: bool = False
 
 
 @dataclass(frozen=True, slots=True)

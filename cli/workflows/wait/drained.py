@@ -7,12 +7,12 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.base.exit_status import ExitCode
+from dray.cluster import older_wording
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.cluster.fixed_phrases import ANONYMOUS_VOLUME
 from dray.data.catalogue import is_disposable_path
 from dray.errors import DrayError, ErrorCode, PermissionDenied
 from dray.model import Availability, NodeCondition, SlotKey
-from dray.views import CheckDrainResponse, PlannedActionKind, SlotState
+from dray.views import CheckDrainResponse, PlannedActionKind, SlotState, UpdateNodeResponse
 from dray.views.text import describe_risk, join_truncated
 
 if TYPE_CHECKING:
@@ -82,11 +82,16 @@ async def predict_drain_problems(
     is_ready = existing.condition is NodeCondition.READY
     try:
         with_data = moving & await _slots_with_anonymous_volumes(client, node) if moving else set()
-        has_files = is_scheduler_old or any(ANONYMOUS_VOLUME in w for w in plan.header.warnings)
+        has_files = is_scheduler_old or leaves_anonymous_data(plan)
         left_behind = _describe_data_left_behind(with_data) if with_data and has_files else ""
     except (DrayError, TimeoutError):
         left_behind = _VOLUMES_UNKNOWN_WARNING if is_ready else ""  # else its tasks move anyway
     return DrainProblems(_describe_unmovable_tasks(staying) if staying else "", left_behind)
+
+
+def leaves_anonymous_data(reply: UpdateNodeResponse) -> bool:
+    """Return whether a drain's response warns of the files of anonymous volumes."""
+    return reply.leaves_anonymous_data or older_wording.leaves_anonymous_data(reply.header.warnings)
 
 
 async def _slots_with_anonymous_volumes(client: Client, node: str) -> set[SlotKey]:

@@ -5485,6 +5485,11 @@ class UpdateNodeResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     ACTIONS_FIELD_NUMBER: _builtins.int
+    LEAVES_ANONYMOUS_DATA_FIELD_NUMBER: _builtins.int
+    leaves_anonymous_data: _builtins.bool
+    """A drain leaves the files of an anonymous volume behind, and a warning in `header` names them.
+    False before `wire_minor` 20.
+    """
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -5503,10 +5508,11 @@ class UpdateNodeResponse(_message.Message):
         header: _types_pb2.ResponseHeader | None = ...,
         node: Global___Node | None = ...,
         actions: _abc.Iterable[Global___PlannedAction] | None = ...,
+        leaves_anonymous_data: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "node", b"node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "leaves_anonymous_data", b"leaves_anonymous_data", "node", b"node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

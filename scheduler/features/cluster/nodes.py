@@ -99,18 +99,20 @@ class NodeHandlers(Handlers):
         result = await self._writer.commit_or_dry_run(request, draft)
         state = result.state
         node = state.node_view(find_node(state.snapshot, request.node))
+        reply = dataclasses.replace(result.reply, node=node)
         if change.availability is Availability.DRAIN and before.leader_state:
             observed, node_id = before.leader_state.observed, node.record.node_id
             shortages = await self._states.run_in_thread_if_large(
                 before, lambda state: predict_drain_shortages(state.snapshot, observed, node_id)
             )
-            warnings = list_drain_warnings(before.snapshot, observed.nodes, node_id)
+            warnings = list(list_drain_warnings(before.snapshot, observed.nodes, node_id))
+            reply = dataclasses.replace(reply, leaves_anonymous_data=bool(warnings))
             databases = list_layer_warnings(before.snapshot, observed.nodes, node_id)
             result = result.with_warnings([*databases, *warnings, *shortages])
         if change.availability is Availability.ACTIVE:
             result = result.with_warnings(list_return_notes(state.snapshot, node.record))
         result = result.with_warnings(list_new_address_warnings(before.snapshot, node.record))
-        return dataclasses.replace(result, reply=dataclasses.replace(result.reply, node=node))
+        return dataclasses.replace(result, reply=reply)
 
     @Rpc(
         "RemoveNode",

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from dray.cluster.fixed_phrases import ANONYMOUS_VOLUME
 from dray.errors import FailedPrecondition
 from dray.model import GLOBAL_KINDS, SlotKey
 from dray.names import NodeId
@@ -176,4 +175,4 @@ def _list_anonymous_data(
 
 
 def _name_anonymous_volume(slot: SlotKey, path: str) -> str:
-    return f"{slot.project}/{slot.service}.{slot.slot} (an {ANONYMOUS_VOLUME} at {path})"
+    return f"{slot.project}/{slot.service}.{slot.slot} (an anonymous volume at {path})"
