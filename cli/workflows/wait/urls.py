@@ -46,8 +46,12 @@ async def warn_of_port_problems(client: Client, context: Context, project: Proje
     """Warn of running services whose published ports the leader knows to serve nothing.
 
     It is no failure of the deployment, since such a port may open later, or be idle on purpose.
+    Also warn of closed routes that a lost node has not confirmed, or that cannot admit anybody.
     """
-    if not (published := {service.name for service in project.services if service.ports}):
+    services = project.services
+    published = {service.name for service in services if service.ports}
+    closed = {item.name for item in services if any(route.is_closed for route in item.dray.ingress)}
+    if not (published or closed):
         return
     with contextlib.suppress(DrayError, TimeoutError):  # `dray status` reports them too
         async with asyncio.timeout(_FETCH_TIMEOUT_S):
@@ -58,4 +62,7 @@ async def warn_of_port_problems(client: Client, context: Context, project: Proje
                 and problem.service in published
                 and not problem.is_silenced
             ):
+                context.warn(f"warning: {problem.headline}: {problem.cause}")
+        for problem in diagnosis.problems + diagnosis.warnings if diagnosis else ():
+            if problem.kind == ProblemKind.ROUTE and problem.service in closed:
                 context.warn(f"warning: {problem.headline}: {problem.cause}")

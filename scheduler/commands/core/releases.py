@@ -30,6 +30,7 @@ from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
 from dray.scheduler.commands.core.rules.replication import with_current_replication
 from dray.scheduler.commands.core.rules.revision_files import declare_missing_files
 from dray.scheduler.commands.core.transaction import ServiceEdit, project_draft
+from dray.scheduler.state.core.ingress.closed_routes import check_revert_keeps_routes
 from dray.scheduler.state.core.lookup import (
     find_project,
     find_service,
@@ -95,12 +96,14 @@ def revert_project(snapshot: Snapshot, project: str, call: WriteContext) -> Draf
         )
 
     try:
-        return apply_project(snapshot, wanted, call, reply)
+        draft = apply_project(snapshot, wanted, call, reply)
     except InvalidRequest as error:
         raise FailedPrecondition(
             f"the earlier release of {project} can no longer run: {error.message}",
             hint="nothing was changed; deploy its file with `dray up`",
         ) from error
+    check_revert_keeps_routes(snapshot, draft.snapshot_after, project)
+    return draft
 
 
 def _created_all_services(

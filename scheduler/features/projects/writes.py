@@ -76,10 +76,10 @@ from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.closed_routes import (
     check_new_closed_routes,
+    check_revert_keeps_routes,
     list_kept_restrictions,
     list_lost_auth_warnings,
     list_route_warnings,
-    list_stale_proxy_warnings,
 )
 from dray.scheduler.state.core.lookup import find_project, project_spec, services_of
 from dray.scheduler.state.environment import HandlerResult
@@ -185,7 +185,6 @@ class ProjectWriteHandlers(Handlers):
             *list_missing_target_warnings(snapshot, spec),
             *list_route_warnings(before, snapshot, spec.name),
             *list_lost_auth_warnings(before, snapshot),
-            *list_stale_proxy_warnings(before, state, spec.name),
             *list_ipv6_warnings(snapshot.cluster, spec, deployed),
             *list_set_notes(before, state, spec.name, self._environment.ids),
         )
@@ -424,6 +423,7 @@ class ProjectWriteHandlers(Handlers):
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             made = projects.revert_service(snapshot, request.project, request.service, number, call)
+            check_revert_keeps_routes(snapshot, made.snapshot_after, request.project)
             reverted = made.snapshot_after.services[ServiceKey(request.project, request.service)]
             warnings[:] = list_gone_file_warnings(snapshot, reverted)
             return made

@@ -21,12 +21,14 @@ from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.state.core.blockers import describe_stuck_runs
 from dray.scheduler.state.core.cluster import ClusterState, is_ready
 from dray.scheduler.state.core.confirmations import assess_ports, describe_unconfirmed_routes
+from dray.scheduler.state.core.ingress.closed_routes import list_stale_proxies
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.scheduler.state.core.outages import add_sites, has_served, list_port_sites, list_sites
 from dray.scheduler.state.core.route_failures import has_started as has_had_time_to_listen
 from dray.scheduler.state.core.symptoms import Symptom, suggest, suggest_for_service
 from dray.scheduler.store.core.records import RunVerdict
 from dray.views import NextAction, Problem, RolloutState, SlotState, Task
+from dray.views.text import join_truncated
 
 CRASH_LOOP_GRACE_S: Final = 15.0  # a program may crash a few times until its database is up
 FAILURE_GRACE_S: Final = 30.0
@@ -94,6 +96,13 @@ def _list_port_symptoms(
             )
             activity = "" if is_final else f"the routes of {name} are being loaded"
             yield Symptom("route", ROUTE_GRACE_S, problem, activity=activity)
+        if stale := list_stale_proxies(state, key):
+            text = (
+                f"a proxy on a lost node may still serve its old routes: {join_truncated(stale, 3)}"
+            )
+            action = suggest("dray node ls", "bring the node back, or turn it off")
+            problem = _describe(ProblemKind.ROUTE, key, "", text, "may not be closed yet", action)
+            yield Symptom("stale proxies", math.inf, problem, is_warning=True)
     if record.spec.ports and any(node.busy_ports for node in observed.nodes.values()):
         ports = assess_ports(state.snapshot, observed, key, state.tasks_of(key), state.now_unix_s)
         if ports.blocked_reason:

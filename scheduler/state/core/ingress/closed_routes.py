@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
@@ -20,6 +21,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.ingress.routes import digest_service_routes
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views.text import join_truncated
@@ -79,15 +81,59 @@ def _list_closed_urls(services: Iterable[ServiceSpec]) -> set[str]:
     return {route.url for spec in services for route in spec.dray.ingress if is_restricted(route)}
 
 
+def check_revert_keeps_routes(before: Snapshot, after: Snapshot, project: str) -> None:
+    """Refuse a revert that opens a closed URL, or removes the service that admits its users.
+
+    A service's own routes keep their restrictions, but another service may get a URL back.
+
+    Raises:
+        FailedPrecondition: It does.
+    """
+    hint = "nothing was changed; deploy the earlier release's file with `dray up`"
+    if urls := _list_opened_urls(before, after, project):
+        raise FailedPrecondition(f"the revert would open {urls[0]} to everybody", hint=hint)
+    for route in _list_routes(after, project):
+        asked = route.forward_auth and route.forward_auth.resolve_service(project)
+        if asked and asked in before.services and asked not in after.services:
+            raise FailedPrecondition(
+                f"the revert would remove {asked.service}, which {route.url} still asks",
+                hint=hint,
+            )
+
+
+def _list_routes(snapshot: Snapshot, project: str) -> list[IngressRoute]:
+    records = services_of(snapshot, project).values()
+    return [route for record in records for route in record.spec.dray.ingress]
+
+
+def _list_opened_urls(before: Snapshot, after: Snapshot, project: str) -> list[str]:
+    """Return the URLs that are open now, but were closed or redirected to a closed one."""
+    closed = [
+        replace(route, host=host)
+        for route in filter(is_restricted, _list_routes(before, project))
+        for host in route.hosts
+    ]
+    routes = _list_routes(after, project) if closed else []
+    kept = {route.url for route in routes if is_restricted(route)}
+    return [
+        route.url
+        for route in closed
+        if route.url not in kept
+        and (serving := find_serving_route(routes, route))
+        and not is_restricted(serving)
+    ]
+
+
 def list_route_warnings(before: Snapshot, after: Snapshot, project: str) -> Iterator[str]:
     """Yield what a deployment opens, or leaves open although it looks closed."""
     old = {name: record.spec for name, record in services_of(before, project).items()}
     new = {name: record.spec for name, record in services_of(after, project).items()}
-    for name in sorted(old.keys() & new.keys()):
-        for closed in filter(is_restricted, old[name].dray.ingress):
-            serving = find_serving_route(new[name].dray.ingress, closed)
-            if serving and not is_restricted(serving):
-                yield f"this deployment opens {closed.url}: it drops allow or forward_auth"
+    for url in _list_opened_urls(before, after, project):
+        yield f"this deployment opens {url}: it drops allow or forward_auth"
+    if project == PROXY.project:
+        for record in after.services.values():
+            for route in record.spec.dray.ingress:
+                yield from list_balancer_warnings(after, route.url, route.allow)
     for name, service in new.items():
         known = set(_find_bypasses(old[name])) if name in old else set()
         ways_by_url: defaultdict[str, dict[str, None]] = defaultdict(dict)
@@ -135,26 +181,23 @@ def list_kept_restrictions(before: Snapshot, after: Snapshot, project: str) -> I
                 yield f"{route.url} keeps its current restriction; only `dray up` changes that"
 
 
-def list_stale_proxy_warnings(before: Snapshot, state: ClusterState, project: str) -> Iterator[str]:
-    """Yield the lost nodes that cannot learn of a new restriction; no deployment waits for them."""
-    old, new = (
-        {
-            (route.url, route.allow, route.forward_auth)
-            for record in services_of(snapshot, project).values()
-            for route in record.spec.dray.ingress
-            if route.is_closed
-        }
-        for snapshot in (before, state.snapshot)
-    )
-    if state.leader_state is None or not (urls := [url for url, _, _ in new - old]):
-        return
-    for node_id in sorted({item.node_id for item in state.task_index.tasks_of_service(PROXY)}):
-        node, record = state.leader_state.observed.nodes.get(node_id), before.nodes.get(node_id)
+def list_stale_proxies(state: ClusterState, key: ServiceKey) -> list[str]:
+    """Return the lost nodes that have not confirmed a service's closed routes.
+
+    No deployment waits for them, but one that is only cut off from the leader still has visitors.
+    """
+    snapshot = state.snapshot
+    routes = snapshot.services[key].spec.dray.ingress
+    if state.leader_state is None or not any(route.is_closed for route in routes):
+        return []
+    names = []
+    for node_id in {item.node_id for item in state.task_index.tasks_of_service(PROXY)}:
+        node, record = state.leader_state.observed.nodes.get(node_id), snapshot.nodes.get(node_id)
         if record and node and node.condition in (NodeCondition.DOWN, NodeCondition.UNREACHABLE):
-            yield (
-                f"node {record.name} is {node.condition.name.lower()}: if its proxy still runs, "
-                f"it serves {min(urls)} without the new restriction until the node is back"
-            )
+            loaded = (node.routes or {}).get(key)
+            if loaded is None or loaded.digest != digest_service_routes(snapshot, key):
+                names.append(record.name)
+    return sorted(names)
 
 
 def list_balancer_warnings(snapshot: Snapshot, url: str, allow: Iterable[str]) -> Iterator[str]:

@@ -5,11 +5,13 @@ from dataclasses import replace
 import pytest
 
 from dray.api.v1 import spec_pb2
+from dray.cluster.ingress import Acme, ProxyOptions, proxy_project
 from dray.cluster.revisions import build_rollback_spec
 from dray.compose.checks.exposure import route_problem
 from dray.convert import from_proto, to_proto
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ForwardAuth, IngressRoute, IngressScheme, NetworkSpec, PublishedPort
+from dray.scheduler.commands.core.releases import revert_project
 from dray.scheduler.features.upgrades.core.stranded import check_nothing_is_stranded
 from dray.scheduler.state.core.ingress import routes as routes_module
 from dray.scheduler.state.core.ingress.closed_routes import (
@@ -23,7 +25,7 @@ from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
 from dray.views import RolloutState
 from tests.support.builders import a_key, a_snapshot, a_task
-from tests.unit.scheduler.commands.cluster import HOST, Cluster, build_project, route
+from tests.unit.scheduler.commands.cluster import HOST, Cluster, build_project, call_as, route
 
 OFFICE = ("192.0.2.0/24",)
 ADMIN = route("/admin", allow=OFFICE)
@@ -176,3 +178,35 @@ def test_removing_an_authentication_service_names_its_users():
     assert "bank/web" in warning
     assert "shop/web" in warning
     assert not list(list_lost_auth_warnings(after, after))
+
+
+@pytest.mark.parametrize(
+    ("web_routes", "added_routes", "refusal"),
+    [
+        ([route()], [ADMIN], f"would open {ADMIN.url}"),
+        ([route(host="b.test", allow=OFFICE, redirect_from=(HOST,))], [], "would open"),
+        ([route(forward_auth=ForwardAuth("added", 80))], [], "would remove added"),
+    ],
+)
+def test_a_revert_that_cannot_keep_a_route_closed_is_refused(web_routes, added_routes, refusal):
+    """The deployment has added a service, or moved the site to a closed name."""
+    cluster = Cluster()
+    cluster.up("root", "shop", route())
+    project, (added,) = (
+        build_project("shop", *web_routes),
+        build_project("", *added_routes).services,
+    )
+    project = replace(project, services=(*project.services, replace(added, name="added")))
+    snapshot = cluster.draft("root", project).snapshot_after
+    with pytest.raises(FailedPrecondition, match=refusal):
+        revert_project(snapshot, "shop", call_as("root"))
+
+
+def test_trusting_a_listed_address_as_a_balancer_is_reported():
+    """That client is refused from then on."""
+    cluster = Cluster()
+    cluster.up("root", "shop", ADMIN)
+    proxies = proxy_project("caddy", Acme(), is_everywhere=True, options=ProxyOptions(OFFICE))
+    after = cluster.draft("root", proxies).snapshot_after
+    (warning,) = list_route_warnings(cluster.snapshot, after, proxies.name)
+    assert f"{ADMIN.url} refuses {OFFICE[0]}" in warning

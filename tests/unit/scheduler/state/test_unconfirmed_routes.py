@@ -19,9 +19,10 @@ from dray.scheduler.features.projects.core.problems import list_service_symptoms
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.confirmations import describe_unconfirmed_routes
+from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.ingress.closed_routes import (
     check_can_close_routes,
-    list_stale_proxy_warnings,
+    list_stale_proxies,
 )
 from dray.scheduler.state.core.ingress.routes import digest_routes, ingress_targets
 from dray.scheduler.state.core.interfaces import LeaderState
@@ -156,6 +157,8 @@ def test_a_closed_route_names_the_proxies_that_cannot_apply_it():
     with pytest.raises(FailedPrecondition, match="node n1 runs an earlier release"):
         check_can_close_routes(older, "it")
     lost = build_state(condition=NodeCondition.UNREACHABLE)
-    (warning,) = list_stale_proxy_warnings(make_snapshot(OPEN), lost, "shop")
-    assert "node n1 is unreachable" in warning
-    assert not list(list_stale_proxy_warnings(snapshot, lost, "shop"))
+    (warning,) = diagnose(lost, list_service_symptoms(lost, a_key(), {}), ()).warnings
+    assert (warning.service, warning.cause.endswith(": n1")) == ("web", True)
+    loaded = LoadedRoutes(a_key(), ingress_targets(snapshot)[0].digest)
+    confirmed = build_state(condition=NodeCondition.UNREACHABLE, routes={a_key(): loaded})
+    assert not list_stale_proxies(confirmed, a_key())
