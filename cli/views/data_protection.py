@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
+from dray.model import ONLY_BY_HAND
 from dray.units import format_duration, format_size
 from dray.views.text import join_truncated, pluralize
 
@@ -108,8 +109,10 @@ class ProtectionView:
 
     def _list_backup_costs(self, changed: Sequence[DataProtection]) -> Iterator[str]:
         if saved := [data for data in changed if data.backup_target]:
+            is_scheduled = any(data.backup_schedule != ONLY_BY_HAND for data in saved)
+            when = "now and then by the schedule" if is_scheduled else "only by hand"
             yield (
-                f"Backups: {self._format_size(saved)}, first at the next scheduled time. A backup "
+                f"Backups: {self._format_size(saved)}, {when}. A backup "
                 "may need that space on its node too, and freeze the writers for up to 10 s. Only "
                 f"the newest {min(data.backup_keep for data in saved)} are kept, counting those "
                 "made earlier or by hand."
