@@ -81,11 +81,12 @@ def list_stale_file_warnings(
     warnings = []
     for spec in others:
         named = {f"{kind.name.lower()}s.{key}" for kind, key in list_file_keys(spec)}
-        for file in sorted(_list_mounted_files([spec])):
-            # A restart keeps the files that its revision names, and reads secrets again.
-            command = f"up {spec.name}" if file in named else f"restart {project}/{spec.name}"
-            if f"{file}.content" in paths:
-                warnings.append(f"{spec.name} still runs with the old {file}; run `dray {command}`")
+        stale = sorted(file for file in _list_mounted_files([spec]) if f"{file}.content" in paths)
+        # A restart keeps the files that its revision names, and reads secrets again.
+        command = f"restart {project}/{spec.name}" if named.isdisjoint(stale) else f"up {spec.name}"
+        if stale:
+            files = ", ".join(stale)
+            warnings.append(f"{spec.name} still runs with the old {files}; run `dray {command}`")
     return warnings
 
 

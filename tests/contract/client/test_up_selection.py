@@ -51,7 +51,7 @@ async def test_a_skipped_services_config_change_is_deferred_or_warned_about(tmp_
         assert await deploy(made, tmp_path, "--no-deps", "web", own=2) == {"db": 1, "web": 1}
         assert await deploy(made, tmp_path, own=2) == {"db": 2, "web": 1}
         await deploy(made, tmp_path, "--no-deps", "web", own=2, shared=2)
-    assert "`dray restart shop/db`" in capsys.readouterr().err
+    assert "old configs.shared; run `dray up db`" in capsys.readouterr().err
 
 
 async def test_remove_orphans_keeps_the_services_of_inactive_profiles(tmp_path):
