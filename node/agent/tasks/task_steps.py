@@ -524,11 +524,12 @@ class TaskStepExecutor:
                     text = f"the external volume {name} is not on this node: see `dray volume ls`"
                     return Refused(RefusalKind.VOLUME_MISSING, text)
                 is_replicated = any(request.name == name for request in replicated)
-                command = "dray volume failover" if is_replicated else "docker volume create"
+                empty = f"`docker volume create {name}` on {work.node_name} to start empty"
+                command = "`dray volume failover`" if is_replicated else empty
                 return Refused(
                     RefusalKind.VOLUME_MISSING,
                     f"volume {name} is no longer on this node, and is not created again because "
-                    f"its data would be missing: restore it, or run `{command}`",
+                    f"its data would be missing: restore it, or run {command}",
                 )
         for request in plan.to_create:
             if is_restart and await self._runtime.volume_exists(request.name):
@@ -767,7 +768,11 @@ class TaskStepExecutor:
     @contextlib.asynccontextmanager
     async def open_files(self, container_id: str) -> AsyncIterator[list[str]]:
         """Let the engine read a container's files; give the secrets that are empty meanwhile."""
-        container = await self._runtime.inspect(container_id)
+        try:
+            container = await self._runtime.inspect(container_id)
+        except EngineFailed as error:
+            error.hint = "the container is damaged; `dray volume cp` still reads its volumes"
+            raise
         sources = container.mount_sources if container and not container.is_alive else ()
         async with self._contents.fill_erased_secrets(sources) as erased:
             yield erased

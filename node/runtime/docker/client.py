@@ -38,6 +38,7 @@ RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024  # a list of 500 containers has abo
 OVERDUE_TIMEOUT_FRACTION: Final = 1 / 12
 
 _NO_RESPONSE: Final = "the Docker Engine does not respond"
+_UNANSWERED: Final = "requests about it get no response"
 _VERSION_MISMATCH_PATTERN: Final = re.compile(r"client version \S+ is too (old|new)")
 
 
@@ -129,7 +130,8 @@ class EngineClient:
                 result = await self._exchange(route, method, target, body, blames_request)
             except (EngineFailed, DeadlineExceeded) as error:
                 if route.is_quick or route.can_be_missing:  # else it may just have much to do
-                    self._record_failure(route, error.message)
+                    is_late = isinstance(error, DeadlineExceeded)
+                    self._record_failure(route, _UNANSWERED if is_late else error.message)
                 raise
             except EngineApiError as error:
                 if route.subject is not None and error.status == 404:
@@ -191,7 +193,7 @@ class EngineClient:
             is_overdue = True
             self._call_semaphore.release()
             if route.is_quick:
-                self._record_failure(route, _NO_RESPONSE)
+                self._record_failure(route, _UNANSWERED)
 
         timer = asyncio.get_running_loop().call_later(self.overdue_s, make_room)
         try:

@@ -77,6 +77,7 @@ def has_served(state: ClusterState, key: ServiceKey) -> bool:
     earlier = [revision for revision in revisions if revision is not None]
     return (
         state.now_unix_s - record.created_unix_s >= FIRST_START_S
+        or key in state.snapshot.port_verdicts  # one of its tasks has accepted connections
         or any(revision.outcome is RevisionOutcome.SERVED for revision in earlier)
         or (memory is not None and not earlier and bool(memory.replaced_tasks.get(key)))
     )

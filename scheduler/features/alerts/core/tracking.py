@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Final
 
@@ -42,6 +42,7 @@ class ProblemTracker:
         self._seen_since_s: dict[tuple[ProblemKey, float], float] = {}
         self._absent_since_s: dict[ProblemKey, float] = {}
         self._described_at_s: dict[ProblemKey, float] = {}
+        self._explained_at_s: dict[ProblemKey, float] = {}  # when each last had no cause of its own
 
     def advance(
         self, log: ProblemLog, symptoms: Iterable[Symptom], now_s: float, now_unix_s: float
@@ -69,8 +70,25 @@ class ProblemTracker:
         self._absent_since_s = {k: self._absent_since_s.get(k, now_s) for k in lasting - present}
         self._described_at_s = {k: self._described_at_s.get(k, now_s) for k in lasting}
         items = [self._update(item, due, now_s, now_unix_s) for item in log.problems]
+        orphans = self._find_orphaned_effects(by_timer.values(), lasting, now_s) & due.keys()
+        items = [_renew(item, due) if _key_of(item) in orphans else item for item in items]
         items += [TrackedProblem(key[0], new) for key, new in due.items() if key not in lasting]
         return ProblemLog(_drop_old(items, now_unix_s))
+
+    def _find_orphaned_effects(
+        self, symptoms: Collection[Symptom], lasting: set[ProblemKey], now_s: float
+    ) -> set[ProblemKey]:
+        """Return, once, the problems that have outlived their node's outage with another cause."""
+        effects = {symptom.key for symptom in symptoms if symptom.needed_nodes}
+        failing = {symptom.key for symptom in symptoms if not symptom.activity} - effects
+        known = {
+            key: at_s if key in failing else now_s
+            for key, at_s in (self._explained_at_s | dict.fromkeys(effects, now_s)).items()
+            if key in lasting and key[0] == _TOPIC
+        }
+        orphans = {key for key, at_s in known.items() if now_s - at_s >= RECOVERY_S}
+        self._explained_at_s = {key: known[key] for key in known.keys() - orphans}
+        return orphans
 
     def find_starts(self, now_s: float, now_unix_s: float) -> dict[ProblemKey, float]:
         """Return when the symptoms of the last poll were first seen, by the wall clock.
@@ -104,6 +122,14 @@ class ProblemTracker:
             return item
         self._described_at_s[key] = now_s
         return replace(item, problem=new)
+
+
+def _renew(item: TrackedProblem, due: dict[ProblemKey, Problem]) -> TrackedProblem:
+    """Return an open problem with its present cause, as news for all targets."""
+    if item.problem.ended_unix_s:
+        return item
+    problem = replace(due[_key_of(item)], since_unix_s=item.problem.since_unix_s)
+    return replace(item, problem=problem, notified=())
 
 
 def _key_of(item: TrackedProblem) -> ProblemKey:

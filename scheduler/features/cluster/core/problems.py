@@ -243,7 +243,10 @@ def _describe_fault(name: str, fault: Fault) -> Problem:
     actions: tuple[NextAction, ...] = (suggest("dray node doctor", f"on {name}"),)
     if fault.kind is FaultKind.DOCKER_AWAY:
         headline = f"Docker on {name} does not respond"
-        actions = (suggest("systemctl restart docker", f"on {name}"), *actions)
+        actions = (
+            suggest("systemctl restart docker", f"on {name}; this may stop its containers"),
+            *actions,
+        )
     problem = Problem(
         ProblemKind.NODE, name, "", "", name, fault.message, "dray node doctor, on that node"
     )

@@ -131,6 +131,10 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
     if report.state is AttemptState.PULLING and report.reason:
         return _blame_image(report.reason, task.image)
     if failure := _find_last_failure(state, task, report):
+        is_overdue = state.now_unix_s - report.started_unix_s >= RETRY_PATIENCE_S
+        if report.awaits_ports and is_overdue and not task.is_crash_looping:
+            restart = suggest_for_service("restart", key, "replace its containers")
+            return Cause("does not listen since its restart", text, (logs, restart))
         cause = _blame_attempt(state, key, task, failure)
         limits = state.snapshot.services[key].spec.task.container.limits
         if failure.exit_code == _KILLED_EXIT_CODE and not limits.memory_bytes:
@@ -170,8 +174,13 @@ def _blame_attempt(
     if failure.state is AttemptState.REJECTED:
         if not failure.image_digest:
             return _blame_image(text, task.image)
-        fix = suggest("dray up", "after correcting the file")
-        return Cause("cannot start", text, (fix, *_suggest_new_container(key, failure)))
+        if failure.has_run_well:  # the file is right, and a damaged container is replaced anyway
+            check = suggest(
+                "dray node doctor", f"on {task.node_name}; then fix what the cause names"
+            )
+            volumes = suggest(f"dray volume ls -p {key.project}", "if data is lost: see its copies")
+            return Cause("cannot start", text, (check, volumes))
+        return Cause("cannot start", text, (suggest("dray up", "after correcting the file"),))
     if failure.state is AttemptState.COMPLETED:
         return Cause("keeps exiting", CLEAN_EXIT_LOOP_WARNING, actions, count)
     limit_bytes = state.snapshot.services[key].spec.task.container.limits.memory_bytes
@@ -192,7 +201,7 @@ def _blame_attempt(
 def _suggest_new_container(key: ServiceKey, failure: AttemptReport) -> tuple[NextAction, ...]:
     """Return the remedies for a container that ran well once, and now fails as it starts."""
     is_short = any(ran_s < STABLE_UPTIME_MIN_S for ran_s in failure.short_runs_s[-1:])
-    if not (failure.has_run_well and (is_short or failure.state is AttemptState.REJECTED)):
+    if not (failure.has_run_well and is_short):
         return ()
     return (
         suggest_for_service("restart", key, "replace it, if it refuses a second start"),

@@ -229,7 +229,7 @@ def _list_slot_symptoms(
         yield build(ProblemKind.REPLICAS, FAILURE_GRACE_S, summary, failing)
     if waiting:
         yield (symptom := build(ProblemKind.REPLICAS, START_GRACE_S, summary, waiting))
-        if symptom.activity and not symptom.is_unknown and has_served(state, key):
+        if not symptom.is_unknown and has_served(state, key):
             problem = add_sites(state, symptom.problem)
             if problem.down_sites or problem.affected_sites:
                 yield replace(symptom, grace_s=OUTAGE_GRACE_S)

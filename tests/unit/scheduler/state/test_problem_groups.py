@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -134,6 +135,30 @@ def test_a_release_that_never_listens_is_a_problem_after_90_s():
     symptoms = [item for item in list_symptoms(FEATURES, state, ()) if item.topic == "replicas"]
     assert min(item.grace_s for item in symptoms) == 90.0
     assert run_diagnosis(state).verdict is not run_diagnosis(build_shop()).verdict
+
+
+def test_a_site_that_never_listens_after_a_crash_is_a_problem_after_90_s():
+    """The cause is that it does not listen, not the crash before."""
+    deaf = replace(RUNNING, attempt=2, health=Health.STARTING, ports=TaskPorts((), (80,)))
+    state = build_shop(replace(deaf, restarts=1, short_runs_s=(15.0,)))
+    with mock.patch.object(ClusterState, "list_earlier_attempts", return_value=(CRASHED,)):
+        symptoms = [item for item in list_symptoms(FEATURES, state, ()) if item.topic == "replicas"]
+    assert min(item.grace_s for item in symptoms) == 90.0
+    assert symptoms[0].problem.headline == "shop/web does not listen since its restart"
+
+
+def test_an_effect_that_outlives_its_node_s_outage_is_sent_again_once():
+    """Otherwise the last alert would say that all is resolved."""
+    tracker, problem = ProblemTracker(), Problem("replicas", "shop/db", message="its node is down")
+    effect = Symptom("replicas", 0.0, problem, needed_nodes=("n2",))
+    own = Symptom("replicas", 0.0, replace(problem, message="its volume is gone"))
+    log, sent = ProblemLog(), []
+    for at_s in range(0, 300, 10):
+        log = tracker.advance(log, [effect if at_s < 100 else own], at_s, NOW_S + at_s)
+        (item,) = log.problems
+        sent += [] if item.notified else [(at_s, item.problem.message)]
+        log = ProblemLog((replace(item, notified=("chat",)),))
+    assert sent == [(0, "its node is down"), (120, "its volume is gone")]
 
 
 def test_a_host_that_responds_is_not_called_down():
