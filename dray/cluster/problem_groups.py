@@ -21,7 +21,9 @@ class ProblemGroup(NamedTuple):
 
     def describe_consequences(self, *, is_verbose: bool = False) -> list[str]:
         """Return a line for each consequence; by default for the first ones, and briefly."""
-        shown = self.consequences if is_verbose else self.consequences[:CONSEQUENCES_SHOWN_MAX]
+        # The cause's headline names the nodes that went down with its own.
+        listed = [p for p in self.consequences if is_verbose or p.kind != ProblemKind.NODE_DOWN]
+        shown = listed if is_verbose else listed[:CONSEQUENCES_SHOWN_MAX]
         lines = []
         for problem in shown:
             headline = problem.headline or f"{problem.subject} ({problem.kind})"
@@ -29,7 +31,7 @@ class ProblemGroup(NamedTuple):
                 is_verbose or problem.service or problem.kind == ProblemKind.VOLUME
             )
             lines.append(f"{headline}: {problem.cause}" if has_detail else headline)
-        omitted = len(self.consequences) - len(shown)
+        omitted = len(listed) - len(shown)
         return [*lines, f"and {omitted} more"] if omitted else lines
 
 

@@ -20,6 +20,7 @@ from dray.scheduler.state.core.consequences import (
     link_consequences,
     select_consequences,
 )
+from dray.scheduler.state.core.node_groups import group_node_failures, merge_node_activities
 from dray.scheduler.state.core.outages import (
     add_node_sites,
     add_sites,
@@ -143,7 +144,7 @@ def _complete_activities(
     shown = [item for item in activities if item.problem.subject not in down]
     listed = down | {item.problem.subject for item in shown if item.problem.message}
     shown += _list_progress(state, lambda item: item.subject not in listed and is_wanted(item))
-    return [_add_interrupted_sites(state, item) for item in shown]
+    return [_add_interrupted_sites(state, item) for item in merge_node_activities(shown)]
 
 
 def _add_interrupted_sites(state: ClusterState, activity: Symptom) -> Symptom:
@@ -182,7 +183,8 @@ def complete_problems(
     state: ClusterState, failures: Iterable[Symptom]
 ) -> dict[ProblemKey, Problem]:
     """Return the problems by what they take down, and each cause before its consequences."""
-    linked = link_consequences(state, sorted(failures, key=_rank))
+    grouped = group_node_failures(sorted(failures, key=_rank), state.now_unix_s)
+    linked = link_consequences(state, grouped)
     # The consequences of one cause must not crowd out other causes.
     kept = sorted(linked, key=lambda item: bool(item.problem.caused_by))[:LISTED_MAX]
     problems = {

@@ -18,6 +18,7 @@ from dray.scheduler.features.cluster.core.links import BrokenLinks, describe_lin
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.node_groups import OVERLOAD_TOPIC
 from dray.scheduler.state.core.symptoms import Symptom, suggest
 from dray.scheduler.state.core.warnings import describe_condition
 from dray.views import EtcdStatus, NextAction, Node, Problem
@@ -181,7 +182,7 @@ def _list_fault_symptoms(
         elif fault.kind is FaultKind.DAEMON_LATE:
             problem, activity = _describe_fault(name, fault), f"node {name} is overloaded"
             problem = replace(problem, cause="it is short of CPU time")
-            yield Symptom("daemon_late", OVERLOAD_GRACE_S, problem, activity=activity)
+            yield Symptom(OVERLOAD_TOPIC, OVERLOAD_GRACE_S, problem, activity=activity)
         elif services := _find_unpublished_services(fault, observation):
             action = suggest("dray up", f"after changing the port; or free it on {name}")
             headline = f"node {name} cannot publish a port"

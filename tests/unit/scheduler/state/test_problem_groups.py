@@ -18,6 +18,8 @@ from dray.model import (
     Availability,
     BackupPolicy,
     Dependency,
+    Fault,
+    FaultKind,
     Health,
     Mount,
     MountKind,
@@ -44,6 +46,7 @@ from dray.scheduler.store.core.volume_records import LostWrites, VolumeReplicati
 from dray.views import EtcdStatus, GetStatusResponse, Problem, RolloutState, Verdict
 from tests.support.builders import (
     a_key,
+    a_node,
     a_port,
     a_record,
     a_service,
@@ -343,3 +346,36 @@ def test_a_drained_host_that_is_lost_before_its_data_has_left_is_one_problem():
 
     assert find_causes() == ["n2"]
     assert "n2" not in find_causes(volume_pins={})
+
+
+def build_nodes(count, **observed):
+    """Return a cluster without services: a ready node, and others that are observed alike."""
+    numbers = range(1, count + 2)
+    nodes = {node_id(n): NodeObservation(NodeCondition.READY, 0.0, an_info(n)) for n in numbers}
+    nodes |= {node_id(n): replace(nodes[node_id(n)], **observed) for n in numbers[1:]}
+    snapshot = a_snapshot([], {}, nodes=list(map(a_node, numbers)))
+    return ClusterState(snapshot, TaskIndex(snapshot), LeaderState(ObservedState(nodes)), NOW_S)
+
+
+def test_hosts_that_lose_power_together_are_one_problem():
+    """JSON keeps an entry for each node, and one that was down long before stands apart."""
+    since = {("node-down", "n2"): NOW_S - 600}
+    diagnosis = run_diagnosis(build_nodes(4, condition=DOWN), since_by_key=since)
+    assert list_causes(diagnosis) == ["n2", "n3"]
+    assert [problem.node for problem in diagnosis.problems] == ["n2", "n3", "n4", "n5"]
+    lines = StatusView(GetStatusResponse(), 0.0, diagnosis=diagnosis).lines()
+    assert lines[0] == "Not healthy: 2 problems."
+    assert "3 nodes are down: n3, n4, n5" in lines
+    assert not any("Effect" in line for line in lines)
+
+
+def test_two_hosts_that_are_down_keep_their_own_advice():
+    """That may be chance."""
+    assert list_causes(run_diagnosis(build_nodes(2, condition=DOWN))) == ["n2", "n3"]
+
+
+def test_hosts_that_are_overloaded_together_are_one_line():
+    """Many that boot at once share a disk or a hypervisor."""
+    state = build_nodes(5, faults=(Fault(FaultKind.DAEMON_LATE, "it runs late"),))
+    (activity,) = run_diagnosis(state).activities
+    assert activity.headline == "5 nodes are overloaded: n2, n3, n4, n5, n6"
