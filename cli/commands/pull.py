@@ -56,7 +56,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Pull the images, and list what has changed."""
     from dray.cli.views.pulls import PullView
-    from dray.deploy.images.pulling import PullOptions, PullStatus, pull_images
+    from dray.deploy.images.pull_results import PullStatus
+    from dray.deploy.images.pulling import PullOptions, pull_images
 
     loaded, environment = _load_services(args, context), dict(context.settings.environment)
     options = PullOptions(args.policy == "missing", args.ignore_buildable, args.dry_run)

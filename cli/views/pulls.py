@@ -10,7 +10,7 @@ from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_timestamp
 
 if TYPE_CHECKING:
-    from dray.deploy.images.pulling import PullResult
+    from dray.deploy.images.pull_results import PullResult
     from dray.views import RegistryLogin
 
 _DIGEST_DIGITS: Final = 12  # as Docker shows ids

@@ -45,7 +45,7 @@ if [ ! -x {python} ]; then
     echo "dray: cannot run" {python}"; if dray is gone, delete" {records} >&2
     exit 1
 fi
-exec {python} -I -m dray.cli.workflows.takeover.plugin {root} "$real" "$@"
+exec {python} -I -m dray.cli.machine.compose_plugin {root} "$real" "$@"
 """
 
 

@@ -1,25 +1,16 @@
-"""Remembers for which of its objects an engine keeps failing, so that the node can name them.
-
-It also lets what protects data ask the engine without waiting for it.
-"""
+"""Remembers for which of its objects an engine keeps failing, so that the node can name them."""
 
 from __future__ import annotations
 
-import asyncio
 import math
-from collections.abc import Awaitable
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
-from dray.errors import DeadlineExceeded, Unavailable
+from dray.errors import Unavailable
 
 CONFIRMATION_S: Final = 5.0  # a failure that is not repeated after this long was a race
 EXPIRY_S: Final = 150.0  # callers retry within 30 s, and a call may hang for 60 s
 FAILURES_MAX: Final = 1_024
-BRIEF_TIMEOUT_S: Final = 2.0
-SILENT_TIMEOUT_S: Final = 0.1  # a round of replication asks about ten questions
-SILENCE_S: Final = 30.0  # for this long after a question has timed out, the shorter timeout applies
-_T = TypeVar("_T")
 
 
 class EngineFailed(Unavailable):
@@ -50,28 +41,16 @@ class _Failure:
 
 
 class EngineFailures:
-    """The calls that have failed since they last succeeded. Times are monotonic."""
+    """The calls that have failed since they last succeeded. Times are monotonic.
+
+    Attributes:
+        silent_until_s: Until then, `ask_briefly` expects no response from the engine.
+    """
 
     def __init__(self, confirmation_s: float = CONFIRMATION_S) -> None:
         self._confirmation_s = confirmation_s
         self._failures: dict[tuple[EngineObject, str], _Failure] = {}
-        self._silent_until_s = -math.inf
-
-    async def ask_briefly(self, question: Awaitable[_T]) -> _T:
-        """Return the engine's answer, for a caller that can also do without it.
-
-        Raises:
-            Unavailable: The engine fails, or has not responded at once.
-        """
-        now_s = asyncio.get_running_loop().time()
-        is_silent = now_s < self._silent_until_s
-        try:
-            async with asyncio.timeout(SILENT_TIMEOUT_S if is_silent else BRIEF_TIMEOUT_S):
-                return await question
-        except (TimeoutError, DeadlineExceeded) as error:
-            if not is_silent:
-                self._silent_until_s = now_s + SILENCE_S
-            raise Unavailable("the Docker Engine does not respond") from error
+        self.silent_until_s = -math.inf
 
     def record_failure(self, subject: EngineObject, action: str, cause: str, now_s: float) -> None:
         """Note that a call has failed or is overdue; `action` tells an object's calls apart."""

@@ -7,7 +7,6 @@ uses that. A tag keeps its meaning if its image cannot be pulled.
 from __future__ import annotations
 
 import asyncio
-import enum
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
@@ -24,6 +23,7 @@ from dray.deploy.images.pin_rules import (
     is_only_on_nodes,
 )
 from dray.deploy.images.prepull import PendingPull, pull_on_nodes
+from dray.deploy.images.pull_results import PullResult, PullStatus
 from dray.deploy.images.pull_targets import choose_pull_nodes
 from dray.errors import FailedPrecondition, Unimplemented
 from dray.images import names_registry, registry_of
@@ -54,37 +54,6 @@ class PullOptions:
     only_missing: bool = False
     ignore_buildable: bool = False
     dry_run: bool = False
-
-
-class PullStatus(enum.Enum):
-    """What a pull found for a service. The values appear in JSON."""
-
-    CURRENT = "current"
-    """The service has the image that its tag names."""
-    MOVED = "moved"
-    """The tag names another image than the service has."""
-    NEW = "new"
-    """The project has no image for the tag yet."""
-    SKIPPED = "skipped"
-    FAILED = "failed"
-
-
-@dataclass(frozen=True, slots=True)
-class PullResult:
-    """The result of a pull for one service.
-
-    Attributes:
-        current_digest: The image that the service has, or had before a `down`; empty: unknown.
-        newest_digest: The image that its next deployment gets after the pull; empty: unknown.
-        reason: Why it was skipped or has failed, or why the service does not run the newest image.
-    """
-
-    service: str
-    image: str
-    status: PullStatus
-    current_digest: str = ""
-    newest_digest: str = ""
-    reason: str = ""
 
 
 async def pull_images(

@@ -11,6 +11,7 @@ from pathlib import Path
 from dray.errors import Unavailable
 from dray.node.guard.process import find_main_pid
 from dray.node.guard.writers import find_writers
+from dray.node.runtime.brief_questions import ask_briefly
 from dray.node.runtime.interface import Container, ContainerState, Runtime
 from dray.node.volumes.capture.coordinator import locate_writers
 from dray.node.volumes.capture.pauses import PauseRegistry
@@ -47,7 +48,7 @@ async def find_pool_writers(
     names = {subvolume.name for subvolume in subvolumes}
     if asks_engine:
         with contextlib.suppress(Unavailable):  # /proc is read instead
-            return await runtime.failures.ask_briefly(ask_engine())
+            return await ask_briefly(runtime, ask_engine())
     return await asyncio.to_thread(_scan_for_writers, names, pauses)
 
 
@@ -63,7 +64,7 @@ def _scan_for_writers(names: Collection[str], pauses: PauseRegistry) -> Writers:
 async def inspect_without_waiting(runtime: Runtime, container_id: str) -> Container | None:
     """Like `Runtime.inspect`, but while the engine fails, /proc describes one that runs."""
     try:
-        return await runtime.failures.ask_briefly(runtime.inspect(container_id))
+        return await ask_briefly(runtime, runtime.inspect(container_id))
     except Unavailable:  # the runtime has recorded it
         running = await asyncio.to_thread(_find_running, container_id)
     return running or await runtime.inspect(container_id)

@@ -7,6 +7,7 @@ from typing import Final
 
 from dray.errors import FailedPrecondition, Unavailable
 from dray.model import string_map
+from dray.node.runtime.brief_questions import ask_briefly
 from dray.node.runtime.core.volumes import ADOPTED_COPY, LABEL_VOLUME_ADOPTED, LABEL_VOLUME_PROJECT
 from dray.node.runtime.interface import Runtime, Volume, VolumeRequest
 from dray.node.volumes.capture import list_directory_users
@@ -44,10 +45,10 @@ class EngineVolumes:
         The engine knows of a Docker volume that a user has removed or replaced. While it fails,
         the pool's record decides, so that replication and backups go on.
         """
-        ask = self._runtime.failures.ask_briefly
         try:
-            volume = await ask(self._runtime.find_volume(name))
-            volume = volume or (await ask(self.list_pooled())).get(name)  # it may be damaged
+            volume = await ask_briefly(self._runtime, self._runtime.find_volume(name))
+            if volume is None:  # it may be damaged
+                volume = (await ask_briefly(self._runtime, self.list_pooled())).get(name)
         except Unavailable:  # the runtime has recorded it
             owner = await call(read_settled_owner, self._pool, name)
             return owner.project if owner else None

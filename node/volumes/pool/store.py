@@ -31,6 +31,7 @@ from dray.errors import (
 )
 from dray.names import ClusterId
 from dray.node.resources.proc_files import read_boot_id
+from dray.node.runtime.brief_questions import ask_briefly
 from dray.node.runtime.core.volumes import LABEL_VOLUME_PROJECT, build_volume_request
 from dray.node.runtime.interface import Runtime, Volume, VolumeRequest
 from dray.node.volumes.capture import PauseRegistry
@@ -174,7 +175,7 @@ class ReplicaStore:
                 (volume,) = command.volumes
                 with contextlib.suppress(Unavailable):  # it needs no engine
                     # Another volume would prevent its promotion.
-                    await self._runtime.failures.ask_briefly(self._find_volume(volume))
+                    await ask_briefly(self._runtime, self._find_volume(volume))
                 record = await self._build_record(volume, opened_boottime_s)
                 if not has_pool:
                     await self._engine.create_pool()
@@ -357,7 +358,7 @@ class ReplicaStore:
     async def _list_pooled(self, names: Collection[str]) -> set[str]:
         """Return the pool's Docker volumes; while the engine fails, those it should have."""
         try:
-            return set(await self._runtime.failures.ask_briefly(self._engine.list_pooled()))
+            return set(await ask_briefly(self._runtime, self._engine.list_pooled()))
         except Unavailable:  # the runtime has recorded it
             return set(names).difference(await call(records.list_changes, self._pool))
 

@@ -30,7 +30,7 @@ from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
 from dray.scheduler.commands.core.rules.replication import with_current_replication
 from dray.scheduler.commands.core.rules.revision_files import declare_missing_files
 from dray.scheduler.commands.core.transaction import ServiceEdit, project_draft
-from dray.scheduler.state.core.ingress.closed_routes import check_revert_keeps_routes
+from dray.scheduler.state.core.closed_routes import check_revert_keeps_routes
 from dray.scheduler.state.core.lookup import (
     find_project,
     find_service,

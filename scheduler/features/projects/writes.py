@@ -73,14 +73,14 @@ from dray.scheduler.features.volumes.core.releases import (
 )
 from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
-from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.ingress.closed_routes import (
+from dray.scheduler.state.core.closed_routes import (
     check_new_closed_routes,
     check_revert_keeps_routes,
     list_kept_restrictions,
     list_lost_auth_warnings,
     list_route_warnings,
 )
+from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_project, project_spec, services_of
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot

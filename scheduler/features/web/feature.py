@@ -30,7 +30,7 @@ from dray.scheduler.features.web.core.settings import (
     update_settings,
 )
 from dray.scheduler.features.web.core.status import describe_web
-from dray.scheduler.state.core.ingress.closed_routes import (
+from dray.scheduler.state.core.closed_routes import (
     check_can_close_routes,
     list_balancer_warnings,
 )

@@ -10,7 +10,7 @@ import subprocess
 
 import pytest
 
-from dray.cli.workflows.takeover import plugin
+from dray.cli.machine import compose_plugin as plugin
 from dray.cli.workflows.takeover.plugin_process import find_config_variables
 from dray.machine.compose_plugin import ComposePlugin, ImportedProject
 from tests.support.local_directories import read, write

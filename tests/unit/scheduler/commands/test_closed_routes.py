@@ -13,11 +13,11 @@ from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ForwardAuth, IngressRoute, IngressScheme, NetworkSpec, PublishedPort
 from dray.scheduler.commands.core.releases import revert_project
 from dray.scheduler.features.upgrades.core.stranded import check_nothing_is_stranded
-from dray.scheduler.state.core.ingress import routes as routes_module
-from dray.scheduler.state.core.ingress.closed_routes import (
+from dray.scheduler.state.core.closed_routes import (
     list_lost_auth_warnings,
     list_route_warnings,
 )
+from dray.scheduler.state.core.ingress import routes as routes_module
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.web_records import WebRecord

@@ -17,13 +17,13 @@ from dray.model import (
 )
 from dray.scheduler.features.projects.core.problems import list_service_symptoms
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
-from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.confirmations import describe_unconfirmed_routes
-from dray.scheduler.state.core.diagnosis import diagnose
-from dray.scheduler.state.core.ingress.closed_routes import (
+from dray.scheduler.state.core.closed_routes import (
     check_can_close_routes,
     list_stale_proxies,
 )
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.confirmations import describe_unconfirmed_routes
+from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.ingress.routes import digest_routes, ingress_targets
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.records import IngressKey
