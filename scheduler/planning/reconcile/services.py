@@ -367,9 +367,9 @@ def _plan_long_running_service(
         context.request_wakeup_at(step.wake_at_unix_s)
     is_back = step.verdict is not None and step.verdict.state is RolloutState.ROLLING_BACK
     base, reason = with_update_order(context, record, base, step, partial(plan.add_note, key))
-    if find_set(context.snapshot, key):  # a member has one identity, so never two tasks
+    if member_set := find_set(context.snapshot, key):  # one identity, so never two tasks
         base = replace(base, update_order=UpdateOrder.STOP_FIRST, has_shared_data=True)
-        reason = "it is a member of a set"
+        reason = (member_set.is_presumed and reason) or "it is a member of a set"
     verdict = with_stop_first_reason(step, reason)
     _record_rollout_change(plan, key, verdict, context.snapshot.rollouts.get(key))
     if step.canary_slots is not None:

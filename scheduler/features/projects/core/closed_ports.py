@@ -11,6 +11,7 @@ from typing import Final
 from dray.model import (
     JOB_KINDS,
     DependencyCondition,
+    Health,
     NetworkMode,
     PortProtocol,
     ServiceKey,
@@ -20,9 +21,10 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.route_failures import (
     describe_closed_port,
     get_listening_ports,
+    has_started,
     may_listen,
 )
-from dray.views import SlotState
+from dray.views import SlotState, Task
 
 _EPHEMERAL_PORT_MIN: Final = 32_768  # a port from here on is no sign of a server that has started
 _PORTS_MAX: Final = 16  # so many are hardly all wrong
@@ -52,6 +54,27 @@ def describe_closed_published_ports(state: ClusterState, key: ServiceKey) -> str
     if local_targets:
         return f"it listens on port {min(local_targets)} of localhost only, not of 0.0.0.0"
     return describe_closed_port(targets[0], tasks) if tasks else ""
+
+
+def has_no_listener(state: ClusterState, key: ServiceKey) -> bool:
+    """Return whether a service that publishes ports has run for a while, and listens on nothing.
+
+    A health check, or a port that its predecessors opened, judges such a service instead.
+    """
+    if not _needs_listener(state.snapshot.services[key].spec):
+        return False
+    tasks = (state.slot_view(slot, with_usage=True) for slot in state.slots_of(key))
+    has_tasks = bool(state.task_index.tasks_of_service(key))
+    return has_tasks and all(_is_deaf(task, state.now_unix_s) for task in tasks)
+
+
+def _is_deaf(task: Task, now_unix_s: float) -> bool:
+    report, usage = task.observed, task.usage
+    if task.state is not SlotState.RUNNING or report is None or usage is None:
+        return False
+    is_judged = report.health is not Health.NONE or bool(report.ports and report.ports.listening)
+    has_no_port = usage.has_listening_ports and not usage.listening_ports
+    return has_no_port and not is_judged and has_started(task, now_unix_s)
 
 
 def has_exited_with_ports(state: ClusterState, key: ServiceKey) -> bool:

@@ -15,15 +15,17 @@ from dray.scheduler.features.projects.core.causes import Cause, find_cause, find
 from dray.scheduler.features.projects.core.closed_ports import (
     describe_closed_published_ports,
     has_exited_with_ports,
+    has_no_listener,
 )
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.state.core.blockers import describe_stuck_runs
+from dray.scheduler.state.core.closed_routes import list_stale_proxies
 from dray.scheduler.state.core.cluster import ClusterState, is_ready
 from dray.scheduler.state.core.confirmations import assess_ports, describe_unconfirmed_routes
-from dray.scheduler.state.core.ingress.closed_routes import list_stale_proxies
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.scheduler.state.core.outages import add_sites, has_served, list_port_sites, list_sites
+from dray.scheduler.state.core.route_failures import WRONG_PORT_GRACE_S
 from dray.scheduler.state.core.route_failures import has_started as has_had_time_to_listen
 from dray.scheduler.state.core.symptoms import Symptom, suggest, suggest_for_service
 from dray.scheduler.store.core.records import RunVerdict
@@ -41,6 +43,9 @@ DROPPED_TICK_GRACE_S: Final = 600.0  # `overlap: wait` also serves to run a job 
 ROLLED_BACK_TTL_S: Final = 3_600.0  # the service is well again, and may not be deployed for long
 _SERVING_STATES: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 _FAILED_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
+_SKIP_CHECK: Final = NextAction(
+    purpose="if the port is idle on purpose, set x-dray.wait_for_ports: false"
+)
 _ROLLOUT_OUTCOMES: Final = {
     RolloutState.PAUSED: "is paused",
     RolloutState.ROLLING_BACK: "is being rolled back",
@@ -120,11 +125,8 @@ def _list_port_symptoms(
         yield Symptom("port", PORT_GRACE_S, problem, may_follow_update=True)
     elif closed := describe_closed_published_ports(state, key):
         action = suggest("dray up", "after correcting `ports`, or where the server listens")
-        skip = NextAction(
-            purpose="if the port is idle on purpose, set x-dray.wait_for_ports: false"
-        )
         problem = _describe(
-            ProblemKind.PORT, key, "", closed, "does not listen on its port", action, skip
+            ProblemKind.PORT, key, "", closed, "does not listen on its port", action, _SKIP_CHECK
         )
         # Some images open a side port, or set up on localhost, minutes before they serve.
         if all(has_had_time_to_listen(task, state.now_unix_s) for task in state.tasks_of(key)):
@@ -133,6 +135,12 @@ def _list_port_symptoms(
         else:
             activity = f"{name} does not listen on its port yet"
             yield Symptom("port progress", math.inf, problem, activity=activity)
+    elif has_no_listener(state, key):  # perhaps a slow first start, so it gets the time of one
+        logs = suggest_for_service("logs", key, "read its output")
+        cause, effect = "its container runs, but listens on no port", "does not listen on its port"
+        problem = _describe(ProblemKind.PORT, key, "", cause, effect, logs, _SKIP_CHECK)
+        problem, activity = replace(problem, down_sites=sites), f"{name} {effect} yet"
+        yield Symptom("port", START_GRACE_S - WRONG_PORT_GRACE_S, problem, activity=activity)
 
 
 def _list_proxy_symptoms(state: ClusterState, record: ServiceRecord) -> Iterator[Symptom]:

@@ -368,6 +368,16 @@ def test_a_service_that_listens_on_none_of_its_published_ports_is_not_healthy():
     ]
 
 
+def test_a_first_release_that_listens_on_nothing_is_starting_and_then_a_problem():
+    """No earlier task has shown which ports it needs, so nodes count it as serving."""
+    state = build_listener(listening=())
+    (activity,) = run_diagnosis(state).activities
+    assert activity.headline == "shop/web does not listen on its port yet"
+    assert activity.down_sites == ("shop/web:8080",)
+    (symptom,) = (item for item in list_symptoms(FEATURES, state, ()) if item.topic == "port")
+    assert symptom.grace_s == 540.0  # from the end of its first minute
+
+
 def test_a_server_that_listens_on_localhost_only_is_not_healthy():
     """Many development servers do so by default."""
     lines = show_status(build_listener(listening=(), loopback=(80, 41_000)))
@@ -420,10 +430,10 @@ ROUTER = replace(WEB.task.container, security=Security(cap_add=("CAP_NET_ADMIN",
     "given",
     [
         {"listening": (80, 8000)},
-        {"listening": ()},
+        {"listening": (), "age_s": 30.0},
         {"listening": (40_123,)},
         {"listening": None},
-        {"listening": (), "loopback": (9000,)},
+        {"listening": (), "loopback": (9000,), "age_s": 30.0},
         {"spec": WEB},
         {"spec": replace(PUBLISHED, ports=(replace(a_port(9229, 9229), host_ip="127.0.0.1"),))},
         {"spec": replace(PUBLISHED, ports=(a_port(80, 8080), a_port(8000, 8000)))},
