@@ -376,6 +376,6 @@ def test_two_hosts_that_are_down_keep_their_own_advice():
 
 def test_hosts_that_are_overloaded_together_are_one_line():
     """Many that boot at once share a disk or a hypervisor."""
-    state = build_nodes(5, faults=(Fault(FaultKind.DAEMON_LATE, "it runs late"),))
+    state = build_nodes(5, faults=(Fault(FaultKind.DAEMON_LATE, 0.0, "it runs late"),))
     (activity,) = run_diagnosis(state).activities
     assert activity.headline == "5 nodes are overloaded: n2, n3, n4, n5, n6"
