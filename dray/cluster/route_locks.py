@@ -16,8 +16,9 @@ from typing import Final
 
 from dray.model import IngressRoute
 
-_PREFIX: Final = ":"
-_LOCK: Final = (_PREFIX, "$2a$04$" + "." * 53)  # a well-formed bcrypt hash of no known password
+_LOCK_NAME: Final = ":"
+_LOCK: Final = (_LOCK_NAME, "$2a$04$" + "." * 53)  # a well-formed bcrypt hash of no known password
+_PREFIX: Final = "::"  # of the real accounts, so that not even an empty name becomes the lock's
 
 
 def lock_route(route: IngressRoute) -> IngressRoute:
@@ -32,14 +33,14 @@ def unlock_route(route: IngressRoute) -> IngressRoute:
     """Return a decoded route for use. The lock stays if the restriction was dropped."""
     if not (route.is_closed and is_locked(route)):
         return route
-    accounts = {name.removeprefix(_PREFIX): password for name, password in route.users}
-    del accounts[""]
-    return replace(route, users=tuple(sorted(accounts.items())))
+    accounts = ((name, password) for name, password in route.users if name != _LOCK_NAME)
+    users = ((name.removeprefix(_PREFIX), password) for name, password in accounts)
+    return replace(route, users=tuple(sorted(users)))
 
 
 def is_locked(route: IngressRoute) -> bool:
     """Return whether a route has the lock; after decoding, that it has lost its restriction."""
-    return any(name == _PREFIX for name, _ in route.users)
+    return any(name == _LOCK_NAME for name, _ in route.users)
 
 
 def is_restricted(route: IngressRoute) -> bool:

@@ -169,7 +169,7 @@ async def test_this_client_may_mount_host_paths_of_the_same_name(
 ):
     """Each of its calls, also a preview, would be refused without `resolves_directories`."""
 
-    async def detach(_):
+    async def detach(_, **_options):
         return 0
 
     # The command runs in a thread, and no node starts the run.

@@ -39,7 +39,7 @@ def test_an_earlier_release_reads_a_closed_route_as_locked():
     assert from_proto(message, IngressRoute) == closed
     message.ClearField("allow")
     dropped = from_proto(message, IngressRoute)
-    assert [name for name, _ in dropped.users] == [":", ":ann"]
+    assert [name for name, _ in dropped.users] == [":", "::ann"]
     assert to_proto(dropped, spec_pb2.IngressRoute) == message
     assert "earlier release" in route_problem(dropped)[0]
 
