@@ -18,7 +18,7 @@ from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment,
 from dray.scheduler.store.core.extended_leases import add_marker, remove_marker
 from dray.scheduler.store.core.keys import ParsedKey, parse_key
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.web_records import WebRecord, hide_closed_host, restore_closed_host
+from dray.scheduler.store.core.web_records import WebRecord, swap_closed_host
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
 
@@ -50,7 +50,7 @@ def encode(value: StoredValue) -> bytes:
     if isinstance(value, Assignment):
         return pack_assignment(value)
     if isinstance(value, WebRecord):
-        return to_bytes(hide_closed_host(value))
+        return to_bytes(swap_closed_host(value))
     return to_bytes(add_marker(value) if isinstance(value, VolumePin) else value)
 
 
@@ -82,7 +82,7 @@ def decode_as(item: Item, cls: type[_StoredT]) -> _StoredT:
         elif cls is VolumePin:
             value = remove_marker(from_bytes(item.value, VolumePin))
         elif cls is WebRecord:
-            value = restore_closed_host(from_bytes(item.value, WebRecord))
+            value = swap_closed_host(from_bytes(item.value, WebRecord))
         else:
             value = from_bytes(item.value, cls)
     except (DamagedValue, InvalidRequest, UnicodeDecodeError) as error:

@@ -27,7 +27,7 @@ class WebRecord:
         provider: The OpenID provider; without an issuer there is none.
         client_secret: The secret of the client there, encrypted unless `sealed_by` is 0.
         allow: Addresses and networks of the clients that may reach it; empty: all.
-        closed_host: Only in the stored form; see `hide_closed_host`.
+        closed_host: Only in the stored form; see `swap_closed_host`.
     """
 
     host: str = ""
@@ -43,14 +43,14 @@ class WebRecord:
     closed_host: str = ""
 
 
-def hide_closed_host(record: WebRecord) -> WebRecord:
-    """Return the stored form, which an earlier release, ignoring `allow`, takes as disabled."""
-    return replace(record, host="", closed_host=record.host) if record.allow else record
+def swap_closed_host(record: WebRecord) -> WebRecord:
+    """Convert a record to its stored form, or back.
 
-
-def restore_closed_host(record: WebRecord) -> WebRecord:
-    """Return a stored record for use."""
-    return replace(record, host=record.closed_host or record.host, closed_host="")
+    An earlier release ignores `allow`, so it must find no host, and take the dashboard as disabled.
+    """
+    if not record.allow:
+        return record
+    return replace(record, host=record.closed_host, closed_host=record.host)
 
 
 @dataclass(frozen=True, slots=True)
