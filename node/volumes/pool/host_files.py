@@ -109,6 +109,12 @@ def find_later_write(record: HostPathRecord, source: str = "") -> str:
     return ""
 
 
+def is_unsent(record: HostPathRecord, path: str, source: str) -> bool:
+    """Return whether an earlier result of `find_later_write` still holds."""
+    twin = source and source + path.removeprefix(record.real_path)
+    return os.path.lexists(path) and (record.is_file or not _is_equal(path, os.lstat(path), twin))
+
+
 def _is_equal(path: str, status: os.stat_result, twin: str) -> bool:
     """Return whether two paths are directories, or regular files with the same content."""
     try:

@@ -13,6 +13,8 @@ from dray.errors import FailedPrecondition
 from dray.node.volumes.capture.mounts import read_mounts
 from dray.node.volumes.tree import FileTree
 
+_MS_RDONLY: Final = 1
+_MS_REMOUNT: Final = 1 << 5
 _MS_BIND: Final = 1 << 12
 _MS_REC: Final = 1 << 14
 _MS_PRIVATE: Final = 1 << 18
@@ -85,20 +87,33 @@ def mount_volume(source: str, path: str) -> None:
             raise
 
 
-def unmount_volume(name: str, path: str) -> None:
+def unmount_volume(name: str, path: str) -> bool:
     """Unmount a volume's data from a path, if it is mounted there.
+
+    A process that is in the directory stays in the detached mount, where its writes would be lost
+    with the data. So the mount becomes read-only first. That fails if a file is open for writing.
+
+    Returns:
+        Whether a process can still write to the data.
 
     Raises:
         FailedPrecondition: That would unmount a disk too.
     """
     if not is_volume_mounted(name, path):
-        return
+        return False
     if disks := list_disks_below(path):
         raise FailedPrecondition(
             f"another file system is mounted in {path}, at {disks[0]}",
             hint="unmount it, or mount it outside of that directory",
         )
+    try:
+        with open_real_path(path) as mounted:
+            _mount("none", mounted, _MS_REMOUNT | _MS_BIND | _MS_RDONLY)
+        has_writers = False
+    except OSError as error:  # other errors: the mounted file was replaced in its volume
+        has_writers = error.errno == errno.EBUSY
     unmount(path)
+    return has_writers
 
 
 def isolate_engine_mounts(names: Collection[str]) -> None:

@@ -63,6 +63,7 @@ class HostPaths:
         self._sources: dict[str, str] = {}  # what is mounted, by volume
         self._later_writes: dict[str, str] = {}  # one file each, so that no poll searches again
         self._problems: dict[str, str] = {}
+        self._written_volumes: set[str] = set()  # unmounted while a file was open for writing
 
     async def list_records(self) -> list[HostPathRecord]:
         """Return the records of all paths."""
@@ -145,13 +146,21 @@ class HostPaths:
         try:
             async with self._lock(name) as record:
                 if record is not None and record.should_be_live:
-                    await _call(host_mounts.unmount_volume, name, record.real_path)
+                    await self._unmount(record)
                     if not record.left_unix_s and await self._has_data(record):
                         await self._store(replace(record, left_unix_s=self._clock.unix_s()))
             yield
         finally:
             self._replacements -= Counter([name])
             await self._sync(name)
+
+    def may_be_written(self, name: str) -> bool:
+        """Return whether a process of the server can still write to a volume's unmounted data."""
+        return name in self._written_volumes
+
+    def forget_writers(self, name: str) -> None:
+        """Note that the data which those processes write to is no longer the volume."""
+        self._written_volumes.discard(name)
 
     async def retire(self, name: str) -> None:
         """Mark a path whose data is now on another node. The server's own files stay."""
@@ -162,7 +171,7 @@ class HostPaths:
                 with log_failure(self._log, "project directory not restored", DrayError):
                     await self._copy_back(record)
             left_unix_s = self._records[name].left_unix_s or self._clock.unix_s()
-            await _call(host_mounts.unmount_volume, name, record.real_path)
+            await self._unmount(record)
             await _call(host_files.mark_retired, record)
             retired = replace(self._records[name], is_retired=True, was_outdated=True)
             await self._store(replace(retired, is_removed=False, left_unix_s=left_unix_s))
@@ -212,6 +221,10 @@ class HostPaths:
         """
         async with self._lock(name) as record:
             return record is not None and await self._copy_back(record)
+
+    async def _unmount(self, record: HostPathRecord) -> None:
+        if await _call(host_mounts.unmount_volume, record.volume, record.real_path):
+            self._written_volumes.add(record.volume)
 
     async def _mark_removed(self, name: str) -> None:
         async with self._lock(name) as record:
@@ -268,15 +281,16 @@ class HostPaths:
         if await _call(host_files.has_own_files, record):
             await self._check_unused(record)
             written = self._later_writes.pop(record.volume, "")
-            if not await _call(os.path.lexists, written):
+            if not await _call(host_files.is_unsent, record, written, source):
                 written = await _call(host_files.find_later_write, record, source)
             is_users_checkout = record.was_outdated and record.has_compose_files
             if written and (record.was_frozen or is_users_checkout):
                 self._later_writes[record.volume] = written
                 await _call(host_files.mark_retired, record)
                 raise FailedPrecondition(
-                    "it has edits that the volume may lack. Rename it, and dray mounts the volume "
-                    "there; then copy your edits into that"
+                    f"it has edits that the volume may lack, such as {written}. "
+                    + ("Send them with `dray up`, or rename it" if source else "Rename it")
+                    + ", and dray mounts the volume there; then copy what is missing into that"
                 )
             old_path = await _call(host_files.name_old_files, record)
             has_writers = await _call(host_files.is_open_for_writing, record)
@@ -294,7 +308,7 @@ class HostPaths:
             return False
         if await _call(host_mounts.is_volume_mounted, record.volume, record.real_path):
             await self._check_unused(record)
-            await _call(host_mounts.unmount_volume, record.volume, record.real_path)
+            await self._unmount(record)
         if self._find_volume_inside(record):
             return False
         source = await self._find_source(record)
@@ -372,6 +386,7 @@ class HostPaths:
     async def _forget(self, record: HostPathRecord) -> None:
         await _call(host_mounts.unmount_volume, record.volume, record.real_path)
         await _call(host_records.remove_record, self._root, record)
+        self.forget_writers(record.volume)
         for by_volume in (self._records, self._sources, self._later_writes, self._problems):
             by_volume.pop(record.volume, None)
 

@@ -512,8 +512,10 @@ class ReplicaStore:
                         snapshot=source,
                         lineage=volume.lineage,
                         suffix=command.suffix or DEFAULT_SUFFIX,
-                        always_keeps=command.always_keeps,
+                        always_keeps=command.always_keeps
+                        or self._host_paths.may_be_written(volume.spec.name),
                     )
+                    self._host_paths.forget_writers(volume.spec.name)
                     kept_keys.append(kept_key)
         return kept_keys
 
@@ -546,12 +548,15 @@ class ReplicaStore:
                 # The leader repeats this; a path that cannot be marked must not keep a stale copy.
                 with log_failure(self._log, "directory not retired", DrayError):
                     await self._host_paths.retire(volume.spec.name)
+                # Data that equals the last snapshot is dropped, unless it can still change.
+                is_open = self._host_paths.may_be_written(volume.spec.name)
                 kept_key = await self._replacements.retire(
                     volume.spec.name,
                     _build_labels(volume, cluster_id),
                     command.suffix or DEFAULT_SUFFIX,
-                    [command.snapshot_id] if command.snapshot_id else [],
+                    [command.snapshot_id] if command.snapshot_id and not is_open else [],
                 )
+                self._host_paths.forget_writers(volume.spec.name)
                 kept_keys.append(kept_key)
         return kept_keys
 

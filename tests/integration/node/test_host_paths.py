@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import os
 import shutil
@@ -145,6 +146,36 @@ def test_a_retired_path_stays_so_until_the_data_returns(server):
     assert (server.find_problem(), server.is_live()) == ("", False)
     run(server.paths.resume(NAME))
     assert (read(server.path), server.is_live()) == ({"file": "new"}, True)
+
+
+@pytest.mark.parametrize("has_open_file", [False, True])
+def test_a_process_in_an_unmounted_directory_cannot_write_unnoticed(server, has_open_file):
+    """Its writes fail, or else the node keeps the data that they go to."""
+    server.convert()
+    with contextlib.ExitStack() as stack:
+        directory = os.open(server.path, os.O_PATH)  # like a shell's working directory
+        stack.callback(os.close, directory)
+        if has_open_file:
+            stack.enter_context((server.path / "log").open("a"))
+        run(server.paths.retire(NAME))
+        assert server.paths.may_be_written(NAME) == has_open_file
+        if not has_open_file:
+            with pytest.raises(OSError, match="Read-only"):
+                os.mkdir("late", dir_fd=directory)
+    (server.pooled / "file").write_text("the volume itself stays writable")
+
+
+def test_edits_that_reach_the_volume_later_make_the_project_directory_live(server):
+    """The data has returned before `dray up` sent them."""
+    server.convert("./")
+    run(server.paths.retire(NAME))
+    left_unix_s = run(server.paths.list_records())[0].left_unix_s
+    while (server.path / "file").stat().st_ctime <= left_unix_s:  # the kernel's clock is coarse
+        (server.path / "file").write_text("edited")
+    run(server.paths.resume(NAME))
+    assert f"such as {server.path / 'file'}" in server.find_problem()
+    (server.pooled / "file").write_text("edited")
+    assert (server.find_problem(), server.is_live()) == ("", True)
 
 
 def test_a_retired_project_directory_keeps_its_latest_files_and_later_edits(server):
