@@ -57,10 +57,22 @@ def main(
         prefix = f"{error.filename}: " if error.filename else ""
         if error.errno == errno.ENOSPC and not prefix:
             prefix = "cannot write the output: "
+        elif error.errno == errno.ENOENT and not prefix and _has_lost_working_directory():
+            text = 'the working directory was removed or replaced (enter it again: cd "$PWD")'
+            return _report_error(text, ExitCode.REFUSED)
         return _discard_buffered_stdout(
             _report_error(f"{prefix}{error.strerror}", ExitCode.REFUSED)
         )
     return status
+
+
+def _has_lost_working_directory() -> bool:
+    """Return whether it has no path, as after a node has unmounted a volume from it."""
+    try:
+        os.getcwd()
+    except FileNotFoundError:
+        return True
+    return False
 
 
 def _parse_and_run(arguments: Sequence[str], environment: Mapping[str, str] | None) -> int:

@@ -292,7 +292,7 @@ async def resolve_local_mounts(
         places = list_mount_notes(written, project, files, directories.locations, services)
         notices.add(await asyncio.to_thread(lambda: list(places)))
     if plan.paths:
-        project = await directories.prepare(client, project, services)
+        project = await directories.prepare(client, project, services, loaded.used_files)
         notices.add(directories.notices)
     project = await asyncio.to_thread(record_places, written, project, files)
     _check_requested_places(project, files, options)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import posixpath
+import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -59,6 +60,7 @@ if TYPE_CHECKING:
     from dray.deploy.options import DeployOptions, DeployOutput
 
 _ANNOUNCED_BYTES_MIN: Final = 1_000_000  # smaller uploads take no time
+_OWN_FILE_NAME: Final = re.compile(r".*\.(ya?ml|env)|\.env\..*")
 
 
 class CheckoutDirectories:
@@ -125,9 +127,16 @@ class CheckoutDirectories:
         )
 
     async def prepare(
-        self, client: Client, project: ProjectSpec, services: Collection[str]
+        self,
+        client: Client,
+        project: ProjectSpec,
+        services: Collection[str],
+        own_files: Collection[str] = (),
     ) -> ProjectSpec:
         """Return the project with the versions of some services' directories; nothing changes.
+
+        Args:
+            own_files: The files that the project was loaded from.
 
         Raises:
             FailedPrecondition: A directory cannot be read, or its data cannot be located.
@@ -141,7 +150,8 @@ class CheckoutDirectories:
             attach_versions, self._plan, project, deployed, services, self._read, self._label
         )
         directory = self._files.project_directory
-        shipments = assign_overwritten_paths(shipments, self._list_overwritten(), directory)
+        overwritten = [*self._list_overwritten(), *self._list_edited(own_files)]
+        shipments = assign_overwritten_paths(shipments, overwritten, directory)
         self._shipping = Shipping(self._project, shipments, self._source, self._output.warn)
         if not self._options.force_recreate:
             project = await self._shipping.keep_equal_trees(client, project)
@@ -211,6 +221,21 @@ class CheckoutDirectories:
         copies = {path for path in self._cluster.copied_paths if not f"{path}/".startswith(volumes)}
         named = (posixpath.join(self._files.project_directory, p) for p in self._options.overwrite)
         return [path for path in map(posixpath.normpath, named) if path not in copies]
+
+    def _list_edited(self, own_files: Collection[str]) -> list[str]:
+        """Return the project's own files that were edited in a retired directory.
+
+        Users write those, so the volume's are only what the server had before the data left.
+        """
+        retired = {path.path for path in self._selected or () if self._is_retired(path)}
+        return [
+            path
+            for (root, _), version in self._scans.items()
+            if root in retired
+            for entry in version.manifest.entries
+            if (path := posixpath.join(root, entry.path)) in own_files
+            if _OWN_FILE_NAME.fullmatch(posixpath.basename(path))  # containers may write a secret
+        ]
 
     def _list_adoptions(self) -> list[DirectoryClaim]:
         """Return the claims that were granted; their nodes are final, as scans depend on them."""

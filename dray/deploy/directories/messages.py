@@ -68,15 +68,15 @@ def describe_update(
 def build_conflict_error(
     project: str, conflicts: Sequence[tuple[Shipment, str]], outcome: str
 ) -> FailedPrecondition:
-    """Return the error for files that dray may not replace, with the commands for the first."""
+    """Return the error for files that dray may not replace, with the commands that decide."""
     names = list(dict.fromkeys(_name_file(*conflict) for conflict in conflicts))
     shipment, path = conflicts[0]
     assert shipment.volume is not None
     here, there = shlex.quote(names[0]), shlex.quote(f"{project}/{shipment.volume.key}:/{path}")
     # `--overwrite` replaces no database and no directory, and empties no file.
-    command = (
-        f"dray volume cp {here} {there}" if shipment.overwrite else f"dray up --overwrite {here}"
-    )
+    flags = " ".join(f"--overwrite {shlex.quote(name)}" for name in names[:_PATHS_SHOWN_MAX])
+    is_allowed = any(f"{path}/".startswith(f"{item}/") or not item for item in shipment.overwrite)
+    command = f"dray volume cp {here} {there}" if is_allowed else f"dray up {flags}"
     return FailedPrecondition(
         "the cluster has another version, which a container may have written, of "
         f"{join_truncated(names, _PATHS_SHOWN_MAX)}; {outcome}",
