@@ -36,6 +36,11 @@ _REPLACED_DATA_KEY: Final = re.compile(
 )
 
 
+def is_replaced_data(key: str) -> bool:
+    """Return whether a volume's key is that of data which a node has set aside."""
+    return _REPLACED_DATA_KEY.fullmatch(key) is not None
+
+
 async def try_fetch_inventory(client: Client, nodes: Collection[str] = ()) -> StorageInventory:
     """Return the storage of nodes (empty: all); a failure does not stop the removal."""
     try:
@@ -112,6 +117,15 @@ async def note_kept_anonymous_volumes(
         )
 
 
+def has_kept_data(requested: Collection[str], after: StorageInventory) -> bool:
+    """Return whether the next deployment finds a named volume that was to be removed."""
+    return any(
+        volume.name in requested and not (volume.is_stale or is_directory_key(volume.key))
+        for storage in after.storage_by_node.values()
+        for volume in storage.volumes
+    )
+
+
 def summarize_volume_removal(
     project: str, requested: Collection[str], before: StorageInventory, after: StorageInventory
 ) -> tuple[int, list[str]]:
@@ -129,7 +143,7 @@ def summarize_volume_removal(
         existed |= {volume.name for volume in earlier if volume.project == project}
         stale = {volume.name for volume in earlier if volume.is_stale}
         for volume in storage.volumes:
-            if volume.project == project and _REPLACED_DATA_KEY.fullmatch(volume.key):
+            if volume.project == project and is_replaced_data(volume.key):
                 cause = (
                     f"it holds replaced data; `dray volume rm {project}/{volume.key}` removes it"
                 )
@@ -141,7 +155,7 @@ def summarize_volume_removal(
                 command = f"dray volume rm {project}/{volume.key} --node {node}"
                 cause = f"it is a stale copy; `{command}` removes it"
             elif volume.name in requested:
-                cause = "this project did not create its data"
+                cause = "this project did not create its data; `dray volume rm` removes it"
             elif volume.project == project:
                 cause = "no selected service uses it, or another project declares it"
             else:

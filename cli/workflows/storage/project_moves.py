@@ -7,13 +7,19 @@ import contextlib
 from dray.cli.base.connection import print_warnings
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.cli.core.storage_pruning import NodeVolume, list_node_volumes, volume_display_name
+from dray.cli.core.storage_pruning import (
+    NodeVolume,
+    list_node_volumes,
+    volume_display_name,
+)
 from dray.cli.terminal.transfer_progress import TransferDisplay
 from dray.cli.workflows.diagnostics.changed_files import list_volume_warnings
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
+from dray.cli.workflows.storage.cleanup import is_replaced_data
 from dray.cli.workflows.storage.inventory import fetch_inventory, fetch_replicated_volumes
 from dray.cli.workflows.storage.replicas import move_group, wait_for_services
 from dray.client import Client
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.errors import DrayError, FailedPrecondition, NotFound
 
 
@@ -40,7 +46,12 @@ async def _list_data_elsewhere(client: Client, project: str, node: str) -> list[
 def _ties_service(copy: NodeVolume) -> bool:
     volume = copy.volume
     is_pinned = bool(volume.generation) or volume.driver == "bind"
-    return copy.replication is not None or (is_pinned and bool(volume.mounted_by))
+    # A volume that only runs mount has no deployed service, but the next run needs it too.
+    is_named = not (
+        parse_anonymous_key(volume.key) or volume.is_stale or is_replaced_data(volume.key)
+    )
+    is_used = bool(volume.mounted_by) or (is_named and volume.driver != "bind")
+    return copy.replication is not None or (is_pinned and is_used)
 
 
 async def move_project(
@@ -87,9 +98,10 @@ async def _transfer(client: Client, context: Context, copy: NodeVolume, node: st
     volume, name = copy.volume, volume_display_name(copy.volume)
     if volume.driver == "bind":
         raise FailedPrecondition("dray does not move an absolute host path")
-    if volume.users:  # the leader would stop the members of a set, and put them on one node
+    # The leader would stop the members of a set, and put them on one node.
+    if users := [user for user in volume.users if user not in volume.stopped_users]:
         raise FailedPrecondition(
-            f"it has no replica, and {', '.join(volume.users)} uses it",
+            f"it has no replica, and {', '.join(users)} uses it",
             hint="to move it too, stop that service with `dray stop`, and retry",
         )
     replies = client.transfer_volume(volume.project, volume.name, node, source_node=copy.node)
