@@ -39,6 +39,7 @@ _CONTAINER_PATH: Final = re.compile(
     r"(?:/v[0-9.]+)?/containers/(?!dray-|[0-9a-f]{12,64}/)(\w[\w.-]{0,254})/(json|exec)"
 )
 _EXEC_PATH: Final = re.compile(r"(?:/v[0-9.]+)?/exec/([0-9a-f]{64})/(json|start|resize)")
+_CONTAINER_ID: Final = re.compile(r"[0-9a-f]{12,64}")
 _FRAME_HEADER: Final = struct.Struct(">BxxxI")  # the stream, and the size of what follows
 _STDOUT: Final = 1
 _STDERR: Final = 2
@@ -96,16 +97,16 @@ class NamedContainerHandlers:
         return await send_response(_describe(match[1], command), request, reader, writer)
 
     async def _find(self, name: str) -> TaskContainer | None:
-        """Return the cluster's container of a name; None: the engine has its own, or none does."""
+        """Return the container of a name or id; None: the engine has its own, or none does."""
         local = await self._engine.request("GET", f"/containers/{name}/json")
         if local.status != 404 and not (local.status == 200 and _is_stopped_task(local.json())):
             return None
-        candidates = [
-            container
-            for container in (await self._mirror.read() or {}).values()
-            if container.is_running
-            and name in (container.name, format_compose_name(_get_slot(container)))
-        ]
+        running = [item for item in (await self._mirror.read() or {}).values() if item.is_running]
+        if _CONTAINER_ID.fullmatch(name):  # as `dray compose ps -q` prints it
+            by_id = [item for item in running if item.container_id.startswith(name)]
+            if len(by_id) == 1:
+                return by_id[0]
+        candidates = [c for c in running if name in (c.name, format_compose_name(_get_slot(c)))]
         found = [container for container in candidates if await self._has_name(container, name)]
         if len(projects := sorted({_get_slot(container).project for container in found})) > 1:
             raise AlreadyExists(f"the projects {', '.join(projects)} have a container {name}")

@@ -47,6 +47,8 @@ async def test_exec_gives_the_output_and_never_a_success_that_is_unknown(
         await run_db_remotely(scene)
         details = json.loads((await call(scene, "GET /v1.47/containers/shop-db-1/json"))[1])
         assert (details["Id"], details["Name"]) == ("3" * 64, "/shop-db-1")
+        by_id = json.loads((await call(scene, f"GET /containers/{'3' * 12}/json"))[1])
+        assert by_id["Id"] == details["Id"]
         relays = scene.made.first.relays
         relays.scripts[node_id(2)] = [ExecOutput(started=True), ExecOutput(stdout=b"rows"), end]
         assert (await call(scene, "POST /containers/shop-db-1/exec", {"Cmd": "dump"}))[0] == 400
