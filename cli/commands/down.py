@@ -225,6 +225,7 @@ async def _remove_project_and_wait(
     from dray.cli.views.text import pluralize
     from dray.cli.workflows.storage.cleanup import (
         find_unreachable_holders,
+        has_kept_data,
         summarize_volume_removal,
         tear_down,
         try_fetch_inventory,
@@ -258,7 +259,7 @@ async def _remove_project_and_wait(
     except TimeoutError:
         context.warn(f"project {project} is still being removed after {args.timeout:g} s")
         return ExitCode.TIMED_OUT
-    volumes = ""
+    volumes, status = "", ExitCode.CONVERGED
     if before is not None:
         after = await try_fetch_inventory(client)
         count, notes = summarize_volume_removal(project, reply.volumes, before, after)
@@ -266,6 +267,8 @@ async def _remove_project_and_wait(
         for note in notes:
             context.warn(note)
         holders -= after.storage_by_node.keys()
+        if has_compose_meaning(args) and has_kept_data(reply.volumes, after):
+            status = ExitCode.REFUSED  # a script would go on as if the project were empty
     summary = f"{pluralize(reply.tasks, 'task')}{volumes}"
     print(f"project {project}: removed, {summary}", file=context.out)
     for node in sorted(holders):
@@ -273,7 +276,7 @@ async def _remove_project_and_wait(
             f"node {node} does not respond, and may still have copies of the volumes; when it is "
             f"back, check with `dray volume ls --node {node}`"
         )
-    return ExitCode.TIMED_OUT if holders else ExitCode.CONVERGED
+    return ExitCode.TIMED_OUT if holders else status
 
 
 async def _remove_services_and_wait(

@@ -1,7 +1,8 @@
 """Kill the containers of services, or send a signal to their main processes.
 
 SIGKILL and SIGTERM stop the services, as `dray stop` does, and SIGKILL gives them no time. After
-any other signal, a container that exits is restarted by its policy.
+any other signal, a container that exits is restarted by its policy. The command fails if a
+container has an outdated copy of a file, which it would reload.
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ async def _send_signal(
     client: Client, args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
     from dray.cli.workflows.compose.deployed_comparison import drop_unselected, load_if_different
+    from dray.cli.workflows.compose.edited_copies import warn_of_edited_copies
     from dray.cli.workflows.listings.containers import fetch_containers, warn_if_unknown
     from dray.cli.workflows.services.main_process import ask_container
     from dray.cli.workflows.services.selection import fetch_services, select_services
@@ -65,6 +67,8 @@ async def _send_signal(
     containers = await fetch_containers(client, project, selected) if selected else []
     warn_if_unknown(context, containers)
     running = [item for item in containers if item.state == "running"]
+    specs = {item.record.spec.name: item.record.spec for item in running}.values()
+    has_old_copies = await warn_of_edited_copies(client, context, args, project, specs)
     for container in running:
         assert container.task is not None
         target = TaskTarget(container.task.task_id, project)
@@ -73,4 +77,4 @@ async def _send_signal(
     if not running:
         context.warn("no container is running")
     is_missed = any(container.state == "unknown" for container in containers)
-    return ExitCode.REFUSED if is_missed else ExitCode.CONVERGED
+    return ExitCode.REFUSED if is_missed or has_old_copies else ExitCode.CONVERGED

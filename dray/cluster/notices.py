@@ -131,8 +131,7 @@ class NoticeKind(enum.Enum):
     NODE_IMAGE = _Style(Importance.ADVICE)  # noqa: PIE796 - styles are compared by identity
     LOCAL_IMAGE = _Style(
         Importance.ADVICE,
-        "{names} are not sent to the nodes, and a rebuild replaces no container; `build` gives "
-        "you both",
+        "{names} are not sent to the nodes; with `build`, they are",
     )
 
     # What containers get under `docker compose`, and lack here.

@@ -98,8 +98,7 @@ def _check_local_images(services: Sequence[ServiceSpec], loaded: Loaded) -> Iter
         yield Notice(
             NoticeKind.LOCAL_IMAGE,
             reference,
-            f"{reference} is not sent to the nodes, and a rebuild replaces no container; "
-            "`build` gives you both",
+            f"{reference} is not sent to the nodes; with `build`, it is",
         )
 
 

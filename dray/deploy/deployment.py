@@ -25,7 +25,11 @@ from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_graph import link_builds, order_builds_by_dependency, read_dockerfile
 from dray.deploy.images.image_pins import fetch_stored_services, fetch_tag_pins, pin_images
 from dray.deploy.images.image_transfer import send_images
-from dray.deploy.images.node_tags import follow_docker_pulls
+from dray.deploy.images.node_tags import (
+    describe_rebuilt_image,
+    find_rebuilt_images,
+    follow_docker_pulls,
+)
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.local_files import resolve_local_mounts
 from dray.deploy.node_gaps import collect_gap_warnings
@@ -216,9 +220,23 @@ class Deployment:
         self.notices.add(
             await list_unused_names(client, project, old_source, is_requested=is_requested)
         )
+        await self._follow_rebuilds(client)
         self._source_change = describe_source_change(name, old_source, self._source)
         self._source = inherit_remotes(old_source, self._source)
         return self._source_change
+
+    async def _follow_rebuilds(self, client: Client) -> None:
+        """Recreate the services whose tag was built anew on their node, or say that they stay."""
+        if self._deployed is None or self._options.no_recreate:
+            return
+        services = (
+            spec for spec in self.loaded.project.services if spec.name not in self._recreated
+        )
+        rebuilt = await find_rebuilt_images(client, services, self._deployed)
+        if self._options.has_compose_meaning:
+            self._recreated.update(rebuilt)
+        else:
+            self.notices.add(describe_rebuilt_image(*item) for item in rebuilt.items())
 
     async def _use_stored_secrets(self, client: Client, deployed: ProjectSpec | None) -> None:
         services, kind = self.select_services().project.services, NoticeKind.STORED_SECRET
@@ -563,6 +581,7 @@ class Deployment:
         if before_write is not None and not options.dry_run:
             await write(dry_run=True)
             await before_write(self._recreated)
+            self._read_at_s = time.monotonic()  # what it has changed is no other user's change
         return await write(dry_run=options.dry_run)
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from pathlib import PurePosixPath
 from typing import Final
 
 from dray.client import Client, Write
 from dray.compose.mounts.local_mounts import MountSourceKind
 from dray.compose.mounts.mount_plan import iter_bind_mounts
+from dray.data.kinds import DataKind, classify_mount
 from dray.deploy.deployment import Deployment, add_source_position
 from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
 from dray.deploy.removed import retry_after_removal
@@ -34,7 +36,8 @@ _MAY_BE_HEALTHY: Final = (SlotState.STARTING, SlotState.RUNNING, SlotState.UNKNO
 class RunDeployment(Deployment):
     """A deployment of one service's dependencies and image, but not of the service.
 
-    Call `override`, `prepare`, `build_images` and `apply_dependencies` in that order.
+    Call `override`, `prepare`, `tie_to_own_paths`, `build_images` and `apply_dependencies` in that
+    order.
     """
 
     def compare_source(self, deployed: ProjectSource | None) -> str:
@@ -51,13 +54,6 @@ class RunDeployment(Deployment):
         binds = [mount for mount in mounts if mount.kind is MountKind.BIND]
         declared = {bind.mount.source for bind in iter_bind_mounts(project)}
         self._kept_sources = {mount.source for mount in binds} - declared
-        node: tuple[str, ...] = ()
-        if await asyncio.to_thread(any, map(_needs_this_host, binds)):
-            node = (await fetch_cluster_facts(client, None)).local_node_identifiers
-        if node:
-            here = PlacementConstraint("node.id", ConstraintOp.EQUAL, node[1])
-            constraints = (*run.placement.constraints, here)
-            run = replace(run, placement=replace(run.placement, constraints=constraints))
         # `-v shop_data:/data` names the project's volume `data`.
         keys = {volume.name: volume.key for volume in project.volumes}
         keys |= {volume.key: volume.key for volume in project.volumes}
@@ -78,7 +74,43 @@ class RunDeployment(Deployment):
             project=replace(project, services=tuple(services.values())),
             local_sources=self.loaded.local_sources | {mount.source for mount in binds},
         )
-        return bool(node)
+        return await self._tie_if_needed(client, binds)
+
+    async def tie_to_own_paths(self, client: Client) -> bool:
+        """Keep the run here if it mounts a path that no deployed service has; return whether.
+
+        Nothing else says on which node such a path is, and a backup must be where its job looks.
+        """
+        (name,), deployed = self._options.services, self._deployed or ProjectSpec("")
+        placed = [
+            PurePosixPath(mount.source)
+            for mount in _list_binds(deployed.services)
+            if classify_mount(mount) is DataKind.HOST_PATH
+        ]
+        run = next(spec for spec in self.loaded.project.services if spec.name == name)
+
+        def is_placed(path: PurePosixPath) -> bool:
+            return any(path.is_relative_to(other) or other.is_relative_to(path) for other in placed)
+
+        own = [mount for mount in _list_binds([run]) if not is_placed(PurePosixPath(mount.source))]
+        return not run.placement.constraints and await self._tie_if_needed(client, own)
+
+    async def _tie_if_needed(self, client: Client, binds: Iterable[Mount]) -> bool:
+        """Constrain the run to this host's node, if it is one and no copy can replace a mount."""
+        if not await asyncio.to_thread(any, map(_needs_this_host, binds)):
+            return False
+        if not (node := (await fetch_cluster_facts(client, None)).local_node_identifiers):
+            return False
+        here = PlacementConstraint("node.id", ConstraintOp.EQUAL, node[1])
+
+        def constrain(run: ServiceSpec) -> ServiceSpec:
+            constraints = (*run.placement.constraints, here)
+            return replace(run, placement=replace(run.placement, constraints=constraints))
+
+        project, (name,) = self.loaded.project, self._options.services
+        services = (constrain(spec) if spec.name == name else spec for spec in project.services)
+        self.loaded = replace(self.loaded, project=replace(project, services=tuple(services)))
+        return True
 
     def list_orphans(self) -> tuple[str, ...]:
         """Return the deployed services that the files do not have."""
@@ -155,6 +187,11 @@ class RunDeployment(Deployment):
                         f"`dray up {change.service}` updates it"
                     )
         return held
+
+
+def _list_binds(services: Iterable[ServiceSpec]) -> list[Mount]:
+    mounts = (mount for service in services for mount in service.task.container.mounts)
+    return [mount for mount in mounts if mount.kind is MountKind.BIND]
 
 
 def _needs_this_host(mount: Mount) -> bool:

@@ -114,7 +114,7 @@ run-volume-is-declared:
 
 run-path-is-on-this-host:
   scope: commands
-  compose: "`run -v ./out:/out` always works"
+  compose: "`run -v ./out:/out` always works, as does a run of a service that mounts a path of the host"
   dray: fails if the run cannot start on this host, for example because its volume is elsewhere
   reason: the files would be written on another node
   says: mounts a path of this host
@@ -136,7 +136,7 @@ run-keeps-replicas:
 run-keeps-other-deployment:
   scope: commands
   compose: "`run` recreates changed dependencies, and applies the default files, whichever files `up` was given"
-  dray: warns, and keeps running dependencies; after other files it runs the deployed service, unless `-f` is given
+  dray: warns, and keeps running dependencies; after other files, `dray run` runs the deployed service, unless `-f` is given
   reason: a development file must not replace a production database
   says: as deployed
 
@@ -287,6 +287,13 @@ scaling-up-updates:
   reason: a service has one definition, and scripts use these flags to deploy without downtime
   says: replaced
 
+adopted-volumes-survive-down:
+  scope: commands
+  compose: "`down -v` deletes the volumes that it had created before the import"
+  dray: keeps those, and `dray compose down` fails; `dray volume rm` removes them
+  reason: dray deletes by itself only the data that it has created
+  says: did not create its data
+
 removed-service-keeps-its-volume:
   scope: commands
   compose: "after `rm` or `down SERVICE`, `docker volume rm` removes the service's volume"
@@ -307,6 +314,13 @@ ls-has-relative-paths:
   dray: has them relative to the project directory
   reason: a project can be deployed from any checkout, on any computer
   says: ""
+
+reload-sees-the-copy:
+  scope: commands
+  compose: "after an edit of a file that is mounted by itself, `kill -s HUP` reloads the new content"
+  dray: sends the signal and fails, because the containers have a copy; use `restart` or `up`
+  reason: a revision names the contents of its read-only files
+  says: keep their copy of
 
 kill-is-a-stop:
   scope: commands
@@ -383,9 +397,9 @@ file-mode-is-not-copied:
 
 local-images-are-not-followed:
   compose: runs an image that was built outside the file, and replaces containers after a rebuild
-  dray: runs each node's own copy, and warns; `--force-recreate` replaces them
+  dray: runs each node's own copy. After a rebuild on a container's node, `dray compose up` replaces it, and `dray up` warns
   reason: only images with `build` are sent, and named by their content
-  says: a rebuild replaces no container
+  says: that alone replaces no container
 
 local-files-are-copied:
   compose: mounts a local file, so containers see an edit at once

@@ -64,6 +64,26 @@ async def find_edited_copies(
     return EditedCopies(contents, tuple(sorted(edited)), users)
 
 
+async def warn_of_edited_copies(
+    client: Client,
+    context: Context,
+    args: argparse.Namespace,
+    project: str,
+    specs: Collection[ServiceSpec],
+) -> bool:
+    """Name the edited files that these services would not see in a reload; return if any is."""
+    if not any(spec.task.container.configs or spec.task.container.secrets for spec in specs):
+        return False
+    try:
+        edited = await find_edited_copies(client, context, args, project, specs)
+    except DrayError as error:
+        context.warn(f"warning: mounted files were not compared: {error.message}")
+        return False
+    for name in edited.names:
+        context.warn(f"containers keep their copy of {name}; `dray up` sends yours")
+    return bool(edited.names)
+
+
 async def send_edits_of_server(
     client: Client, edited: EditedCopies, restarted: Collection[str], write: Write
 ) -> ApplyProjectResponse | None:

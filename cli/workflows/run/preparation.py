@@ -84,6 +84,7 @@ def prepare_run(args: argparse.Namespace, context: Context, connection: Connecti
     elif deployment is not None:
         difference = deployment.compare_source(deployed.source)
         is_chosen = needs_files or args.files or args.env_files or deployed.service is None
+        is_chosen = is_chosen or has_compose_meaning(args)
         if difference:
             effect = "running dependencies stay" if is_chosen else f"{name} runs"
             context.warn(f"warning: {difference}; {effect} as deployed")
@@ -170,6 +171,7 @@ def _deploy_dependencies(
         overrides = RunOverrides(*lists, never_pulls=args.pull == "never")
         is_tied_here = connection.call(partial(deployment.override, overrides=overrides))
     connection.call(deployment.prepare)
+    is_tied_here = is_tied_here or connection.call(deployment.tie_to_own_paths)
     if deployment.may_pause:
         connection.disconnect()
     deployment.build_images()

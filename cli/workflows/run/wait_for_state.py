@@ -94,7 +94,7 @@ def _check_may_start(run: PreparedRun, task: Task, failure: str) -> None:
         )
     if run.is_tied_here and not is_waiting:
         raise FailedPrecondition(
-            f"--volume mounts a path of this host, where the run cannot start: {task.reason}",
+            f"the run mounts a path of this host, where it cannot start: {task.reason}",
             hint="add `:ro` to send a copy, or use standard input and output",
         )
 

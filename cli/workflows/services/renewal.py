@@ -11,7 +11,7 @@ from dray.cli.workflows.services.selection import fetch_services
 from dray.cli.workflows.storage.service_data import find_owner, find_volumes, remove_volumes
 from dray.client import Write
 from dray.deploy.removed import wait_until_tasks_gone
-from dray.errors import DeployTimedOut, FailedPrecondition
+from dray.errors import DeployTimedOut, DrayError, FailedPrecondition
 
 if TYPE_CHECKING:
     import argparse
@@ -35,6 +35,11 @@ async def discard_anonymous_volumes(
             f"{fixed[0]} cannot be stopped to renew its anonymous volumes",
             hint=f"run `dray down {project}/{fixed[0]}` first",
         )
+    if others := sorted({name for _, volume in volumes for name in volume.stopped_users}):
+        raise FailedPrecondition(
+            f"the container {others[0]} also has an anonymous volume that would be deleted",
+            hint=f"`dray import compose {project} --finish` removes those of Compose",
+        )
     if owners:
         context.warn(f"stopping {', '.join(owners)} to renew the anonymous volumes")
         write = Write(stop_grace_s=args.stop_timeout)
@@ -46,4 +51,10 @@ async def discard_anonymous_volumes(
         except TimeoutError:
             text = f"{', '.join(owners)}: still stopping after {args.timeout:g} s"
             raise DeployTimedOut(text, hint="repeat the command") from None
-    await remove_volumes(client, context, volumes)
+    try:
+        await remove_volumes(client, context, volumes)
+    except DrayError:  # nothing will be deployed, so the services must not stay down
+        counts = {name: deployed[name].record.spec.mode.replicas for name in owners}
+        if running := {name: count for name, count in counts.items() if count}:
+            await client.scale_services(project, running)
+        raise

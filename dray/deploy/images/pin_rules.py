@@ -142,14 +142,7 @@ def decide_pin(
         is_confirmed = newest == reference.partition("@")[2]
         return PinDecision(ImagePin(newest, now_unix_s, is_adopted=True) if is_confirmed else None)
     if need is PinLookup.RUNNING_IMAGE and (in_use := _get_images_in_use(evidence)):
-        outcome = _pin_running_image(service, in_use, evidence, now_unix_s)
-        if outcome.pin is None and not outcome.warning and _is_tag_reassigned(evidence):
-            text = (
-                f"{reference} names another image now; that alone replaces no container, "
-                f"but `dray up --force-recreate {service.name}` does"
-            )
-            return PinDecision(warning=Notice(NoticeKind.STALE_IMAGE, reference, text))
-        return outcome
+        return _pin_running_image(service, in_use, evidence, now_unix_s)
     is_same, pin = _has_same_tag(service, stored), get_stored_pin(service, stored)
     if need is not PinLookup.LATEST_DIGEST and _is_local_build(service, evidence):
         return _decide_unpinned(
@@ -207,12 +200,6 @@ def _pin_running_image(
         )
         return PinDecision(warning=Notice(NoticeKind.STALE_IMAGE, reference, text))
     return _decide_unpinned(reference, evidence, "the nodes' image is not known to its registry")
-
-
-def _is_tag_reassigned(evidence: ImageLookupResults) -> bool:
-    """Return whether a task is known to run an image that has lost its tag, as after a rebuild."""
-    tagged = {image.image_id for image in evidence.node_images}
-    return any(image.image_id not in {*tagged, ""} for image in evidence.running_images)
 
 
 def _get_images_in_use(evidence: ImageLookupResults) -> tuple[ImageInfo, ...]:

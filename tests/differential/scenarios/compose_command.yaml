@@ -211,3 +211,37 @@ compose-rm-leaves-the-volume-in-use:
   steps:
     - compose up -d; compose rm -sf db >&2
     - {do: "docker volume rm ${PROJECT}_data >&2", differs: {removed-service-keeps-its-volume: [exit]}}
+
+compose-down-keeps-a-volume-from-before:
+  compose: {services: {db: {<<: *idle, volumes: ["data:/data"], deploy: {placement: {constraints: [node.hostname == host1]}}}}, volumes: {data: {}}}
+  steps:
+    - docker run --rm -v ${PROJECT}_data:/data dray-test/busybox:1 touch /data/old; compose up -d
+    - {do: compose down -v, differs: {adopted-volumes-survive-down: [exit]}}
+    - docker volume rm -f ${PROJECT}_data >&2
+
+compose-follows-a-rebuild-outside-the-file:
+  compose: {services: {web: {init: true, command: [sleep, "9999"], image: "${PROJECT}-app", deploy: {placement: {constraints: [node.hostname == host1]}}}}}
+  files: {Dockerfile: "FROM dray-test/busybox:1\nARG V\nENV V=$V\nLABEL owner=outside\n"}
+  steps:
+    - docker build -q --build-arg V=1 -t $PROJECT-app . >&2; compose up -d
+    - docker build -q --build-arg V=2 -t $PROJECT-app . >&2; compose run --rm web sh -c 'echo $V'; compose up -d; compose exec web sh -c 'echo $V'
+    - compose up -d
+    - compose stop; docker build -q --build-arg V=3 -t $PROJECT-app . >&2; compose up -d; compose exec web sh -c 'echo $V'
+
+compose-runs-the-given-files-on-this-host:
+  compose:
+    services:
+      web: {<<: *idle, environment: {V: "${V:-1}"}}
+      dump: {<<: *box, profiles: [tools], volumes: ["/var/lib/docker/${PROJECT}-out:/out"]}
+  files: {prod.env: V=2}
+  steps:
+    - compose --env-file prod.env up -d; V=3 compose run --rm web sh -c 'echo $V'
+    - id=$(compose run -d web sleep 1); echo ${#id}
+    - for n in 1 2 3; do compose run --rm dump touch /out/$n; done; ls /var/lib/docker/$PROJECT-out
+
+compose-reload-needs-the-edited-file:
+  compose: {services: {web: {<<: *trapping, volumes: ["./site.conf:/site.conf:ro"]}}}
+  files: {site.conf: one}
+  steps:
+    - compose up -d; compose kill -s HUP web
+    - {do: echo two >site.conf; compose kill -s HUP web, differs: {reload-sees-the-copy: [exit]}}
