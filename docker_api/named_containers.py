@@ -34,9 +34,9 @@ from dray.views import ExecInput, ExecOutput, ExecStart, TaskTarget, TerminalSiz
 if TYPE_CHECKING:
     from dray.client.streams import ExecSession
 
-# The engine's ids and dray's own names never need the cluster.
+# dray's own names never need the cluster.
 _CONTAINER_PATH: Final = re.compile(
-    r"(?:/v[0-9.]+)?/containers/(?!dray-|[0-9a-f]{12,64}/)(\w[\w.-]{0,254})/(json|exec)"
+    r"(?:/v[0-9.]+)?/containers/(?!dray-)(\w[\w.-]{0,254})/(json|exec)"
 )
 _EXEC_PATH: Final = re.compile(r"(?:/v[0-9.]+)?/exec/([0-9a-f]{64})/(json|start|resize)")
 _CONTAINER_ID: Final = re.compile(r"[0-9a-f]{12,64}")
@@ -99,13 +99,13 @@ class NamedContainerHandlers:
     async def _find(self, name: str) -> TaskContainer | None:
         """Return the container of a name or id; None: the engine has its own, or none does."""
         local = await self._engine.request("GET", f"/containers/{name}/json")
-        if local.status != 404 and not (local.status == 200 and _is_stopped_task(local.json())):
+        is_id = _CONTAINER_ID.fullmatch(name) is not None  # as `dray compose ps -q` prints it
+        may_have_moved = local.status == 200 and not is_id and _is_stopped_task(local.json())
+        if local.status != 404 and not may_have_moved:
             return None
         running = [item for item in (await self._mirror.read() or {}).values() if item.is_running]
-        if _CONTAINER_ID.fullmatch(name):  # as `dray compose ps -q` prints it
-            by_id = [item for item in running if item.container_id.startswith(name)]
-            if len(by_id) == 1:
-                return by_id[0]
+        if is_id:
+            return next((item for item in running if item.container_id.startswith(name)), None)
         candidates = [c for c in running if name in (c.name, format_compose_name(_get_slot(c)))]
         found = [container for container in candidates if await self._has_name(container, name)]
         if len(projects := sorted({_get_slot(container).project for container in found})) > 1:

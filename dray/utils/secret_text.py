@@ -192,7 +192,7 @@ def _hide_named_values(text: str) -> str:
         if not separator.strip() and text.startswith("-", match.end()):
             continue  # the next option
         value = (_QUERY_VALUE_PATTERN if is_query else _VALUE_PATTERN).match(text, match.end())
-        if value and value[0].strip("\"',;").lower() not in _SWITCHES:
+        if value and value[0].strip("\"',;)").lower() not in _SWITCHES:
             parts += [text[done : match.end()], HIDDEN]
             done = value.end()
     return "".join(parts) + text[done:]

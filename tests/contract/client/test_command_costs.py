@@ -108,8 +108,8 @@ async def test_a_command_imports_only_what_it_needs(command, tmp_path):
         ("logs web", "GetClusterInfo StreamLogs"),
         (
             "up",
-            "GetProject ListTagPins ListNodes ListTasks InspectImages ListProtectedVolumes "
-            "ApplyProject "
+            "GetProject ListTasks ListTagPins ListNodes ListTasks InspectImages "
+            "ListProtectedVolumes ApplyProject "
             "ListProtectedVolumes ListTasks Watch ListServices ListNodes ListTasks ListProblems",
         ),
     ],

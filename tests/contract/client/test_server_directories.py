@@ -260,6 +260,25 @@ async def test_an_up_in_a_retired_directory_sends_only_what_has_changed_since(tm
         assert await rig.read("volume/dags") == {"old.py": "2", "new.py": "3"}
 
 
+async def test_an_edited_compose_file_of_a_retired_directory_needs_no_flag(tmp_path, up):
+    """The project's directory is mounted, so its volume has the earlier file."""
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({"server/cms/code": "1"})
+        await up(rig, "server/cms", ".:/app")
+        [volume] = (await client.get_project("cms")).spec.volumes
+        key, snapshot = VolumeKey("cms", volume.name), rig.made.first.mirror.snapshot
+        pin = pin_volume_to_node(snapshot, key, node_id(2), 5.0, is_made=True)
+        await rig.made.write(Put(volume_key("cms", volume.name), encode(pin)))
+        node, note = rig.nodes[node_id(2)], tmp_path / "server/cms/DRAY-RETIRED.txt"
+        await node.runtime.ensure_volume(build_volume_request(volume, "cms", "cluster"))
+        node.engine.volume_directories[volume.name] = str(tmp_path / "volume")
+        await rig.write({"volume/compose.yaml": "old", "volume/code": "1", str(note): "retired"})
+        await asyncio.to_thread(os.utime, note, (1.0, 1.0))  # so every file counts as edited
+        assert "replaced ./compose.yaml" in await up(rig, "server/cms", ".:/app")
+        await rig.write({"server/cms/code": "2"})
+        assert "--overwrite ./code" in await up(rig, "server/cms", ".:/app", status=1)
+
+
 async def test_a_renamed_project_does_not_start_on_a_retired_directory(tmp_path, up):
     """The note would be its only data."""
     async with two_nodes(tmp_path) as (rig, _):

@@ -151,7 +151,8 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
     is_stuck = state.now_unix_s - report.since_unix_s >= RETRY_PATIENCE_S
     if report.state in _PREPARING_ATTEMPTS and report.reason and is_stuck:
         return replace(_wait(key, text), activity="")
-    return _wait(key, text)
+    is_silent = task.state is SlotState.RUNNING and not task.reason
+    return _wait(key, "its container runs, but is not ready" if is_silent else text)
 
 
 def _find_last_failure(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -12,6 +12,7 @@ from dray.compose import Build, Loaded
 from dray.deploy.images import published
 from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.image_pins import pin_images
+from dray.deploy.images.node_tags import find_rebuilt_images
 from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
 from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
 from dray.views import (
@@ -85,7 +86,7 @@ class MovedTagClient:
         ready = NodeCondition.READY
         return SimpleNamespace(nodes=[SimpleNamespace(record=r, condition=ready) for r in records])
 
-    async def list_tasks(self, project: str, services: Sequence[str]) -> ListTasksResponse:
+    async def list_tasks(self, project, services=(), **_) -> ListTasksResponse:
         """Return a task for each running image."""
         tasks = (
             Task(
@@ -93,7 +94,7 @@ class MovedTagClient:
                 SlotState.RUNNING,
                 node_name=node,
                 image=self.running_reference,
-                observed=SimpleNamespace(image_digest=image.image_id),
+                observed=SimpleNamespace(image_digest=image.image_id, started_unix_s=1.0),
             )
             for node, image in self.running.items()
         )
@@ -267,17 +268,20 @@ async def test_an_older_cluster_gets_no_pin() -> None:
         await cluster.up(pull="always")
 
 
-async def test_an_image_rebuilt_on_the_nodes_gets_a_force_recreate_warning() -> None:
+@pytest.mark.parametrize("deployed", ["app", "app:latest-compose-dray-0123456789ab"])
+async def test_a_rebuild_counts_only_on_the_node_of_a_task(deployed) -> None:
     """Compose would replace the container, so "unchanged" alone would mislead."""
-    cluster = MovedTagClient(web("app"))
-    cluster.running_reference, cluster.running = "app", {"n1": BUILT}
-    cluster.tagged = {"n1": BUILT, "n2": BUILT}
-    assert await cluster.up(web("app")) is None
-    assert not cluster.warnings
-    cluster.tagged = dict.fromkeys(("n1", "n2"), ImageInfo(image_id="rebuilt-id"))
-    assert await cluster.up(web("app")) is None
-    (warning,) = cluster.warnings
-    assert "--force-recreate web" in warning
+    cluster, project = MovedTagClient(), ProjectSpec("shop", (web(deployed),))
+    cluster.running, rebuilt = {"n1": BUILT}, ImageInfo(image_id="rebuilt-id")
+    for tagged, expected in (
+        ({"n1": BUILT, "n2": rebuilt}, {}),
+        ({"n2": rebuilt}, {}),
+        ({"n1": rebuilt}, {"web": "app"}),
+    ):
+        cluster.tagged = tagged
+        assert await find_rebuilt_images(cluster, [web("app")], project) == expected
+    pinned = ProjectSpec("shop", (web("app", ImagePin(OLD, 1.0)),))
+    assert not await find_rebuilt_images(cluster, [web("app")], pinned)
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ SCALED = {"scale": 2, "configs": [{"source": "c", "mode": "0400"}]}
         (SCALED, "__meta_docker_container_label_com_docker_compose_service", "", "dray.service"),
         ({"command": ["label=com.docker.compose.project"]}, "x", "", "dray.project"),
         ({"container_name": "a", "scale": 2}, "x", "", "container_name"),
-        ({"pull_policy": "never"}, "x", "", "rebuild"),
+        ({"pull_policy": "never"}, "x", "", "not sent"),
     ],
 )
 def test_differences_from_compose_warn_only_for_services_not_yet_deployed(

@@ -122,3 +122,9 @@ def test_an_engines_error_loses_only_the_password_in_its_command(command: str, s
     """The cause after it looks like the value of a name such as passwd."""
     template = 'exec: "{}": permission denied'
     assert hide_in_quotes(template.format(command), [command]) == template.format(shown)
+
+
+def test_mysql_s_remark_that_a_password_was_given_stays():
+    """It is the line that explains a wrong password."""
+    line = "Access denied for user 'root'@'10.192.0.39' (using password: YES)"
+    assert hide_secrets(line) == line
