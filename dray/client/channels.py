@@ -21,7 +21,14 @@ from google.protobuf.message import Message
 from dray.addresses import HostPort, is_loopback
 from dray.clock import Clock, SystemClock
 from dray.convert import ERROR_DETAIL_KEY, error_from_proto
-from dray.errors import DeadlineExceeded, DrayError, ErrorCode, InternalError, Unavailable
+from dray.errors import (
+    DeadlineExceeded,
+    DrayError,
+    ErrorCode,
+    InternalError,
+    Unavailable,
+    Unimplemented,
+)
 from dray.retry import Backoff, retry
 from dray.tls import Tls, client_channel
 from dray.utils.polling import poll
@@ -416,9 +423,8 @@ def to_dray_error(failure: grpc.aio.AioRpcError, host: HostPort) -> DrayError:
             hint="this is a bug in dray; the scheduler's log has details",
         )
     if detail is None and error.code is ErrorCode.UNIMPLEMENTED:
-        return DrayError(
+        return Unimplemented(
             f"the scheduler at {host} does not support this call",
-            code=ErrorCode.UNIMPLEMENTED,
             hint="it runs an older version of dray: upgrade it",
         )
     has_no_message = type(error) in (DrayError, InternalError) and not error.message

@@ -16,6 +16,7 @@ from dray.errors import (
     InternalError,
     RevisionConflict,
     Unavailable,
+    Unimplemented,
 )
 
 HOST = HostPort("10.0.0.1", 7400)
@@ -33,7 +34,7 @@ def failure(code: grpc.StatusCode, text: str, detail: bytes | None = None) -> Ai
         (grpc.StatusCode.UNAVAILABLE, Unavailable, True),
         (grpc.StatusCode.DEADLINE_EXCEEDED, DeadlineExceeded, True),
         (grpc.StatusCode.UNKNOWN, InternalError, False),
-        (grpc.StatusCode.UNIMPLEMENTED, DrayError, False),
+        (grpc.StatusCode.UNIMPLEMENTED, Unimplemented, False),
         (grpc.StatusCode.RESOURCE_EXHAUSTED, DrayError, False),
     ],
     ids=lambda value: getattr(value, "name", None),
