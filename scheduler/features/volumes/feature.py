@@ -54,6 +54,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
         "host paths": partial(list_host_path_symptoms, state.snapshot, nodes),
         "mirrors": partial(list_frozen_mirror_symptoms, state.snapshot),
         "operations": partial(problems.list_operation_symptoms, state.snapshot, arrivals),
+        "restores": partial(problems.list_restored_symptoms, state.snapshot),
         "missing backups": partial(list_missing_backup_symptoms, state.snapshot, nodes),
         "first backups": partial(list_unsaved_symptoms, state.snapshot),
         "backups": partial(problems.list_backup_symptoms, state.snapshot, state.now_unix_s),

@@ -38,7 +38,10 @@ from dray.restic.location import LocationKind
 from dray.scheduler.features.volumes.backups import loop
 from dray.scheduler.features.volumes.core.backups import history
 from dray.scheduler.features.volumes.core.backups.first import list_unsaved_risks
-from dray.scheduler.features.volumes.core.problems import list_backup_symptoms
+from dray.scheduler.features.volumes.core.problems import (
+    list_backup_symptoms,
+    list_restored_symptoms,
+)
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import VolumePin
@@ -206,6 +209,18 @@ async def test_the_volumes_of_a_lost_node_are_restored_on_one_suitable_node():
             True,
             node_id(2),
         )
+
+
+async def test_status_names_the_command_that_follows_a_restore():
+    """The services had to be stopped for it."""
+    async with shop() as (made, root, _):
+        await drain(root.back_up_volume("shop", "data"))
+        await root.scale_services("shop", {"db": 0}, is_stop=True)
+        await made.assign({2: []})
+        assert not list(list_restored_symptoms(made.first.mirror.snapshot))
+        await drain(root.restore_volume("shop", "data", LATEST))
+        (warning,) = list_restored_symptoms(made.first.mirror.snapshot)
+        assert (warning.is_warning, warning.problem.next_step) == (True, "dray start -p shop")
 
 
 @pytest.mark.parametrize("step", ["back_up", "restore"])

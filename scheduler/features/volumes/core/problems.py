@@ -239,6 +239,23 @@ def list_server_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
         yield Symptom("database", 0.0, problem)
 
 
+def list_restored_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
+    """Yield a warning for each project whose services are still stopped after a restore."""
+    projects = set()
+    for key, pin in snapshot.volume_pins.items():
+        operation = pin.operation
+        if operation and operation.kind == Kind.RESTORE and not (operation.step or operation.error):
+            services = [snapshot.services[service] for service in list_services(snapshot, key)]
+            if any(record.spec.is_stopped for record in services):
+                projects.add(pin.project)
+    for project in sorted(projects):
+        start = suggest(f"dray start -p {project}", "start them on that data")
+        headline = f"{project} has stopped services whose data was restored"
+        problem = Problem(ProblemKind.VOLUME, project, project, "", "", headline, start.command)
+        problem = replace(problem, headline=headline, actions=(start,))
+        yield Symptom("restored", math.inf, problem, is_warning=True)
+
+
 def list_operation_symptoms(
     snapshot: Snapshot, arrivals: Mapping[tuple[NodeId, str], str] | None = None
 ) -> Iterator[Symptom]:
