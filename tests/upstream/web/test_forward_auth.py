@@ -85,6 +85,7 @@ def test_a_user_signs_in_before_and_after_a_failover(lab_factory, tmp_path):
         sign_in(browser, "bob")
         assert [item["node"] for item in cluster.tasks("sso", "auth")] != [task["node"]]
 
+        cluster.dray("node", "rm", task["node"], "--force")  # or `stop` cannot confirm its result
         cluster.dray("stop", "sso/auth")
         assert page.goto(PAGE).status == 503
         assert "forward_auth cannot ask sso/auth" in "".join(cluster.try_dray("status")[1:])
