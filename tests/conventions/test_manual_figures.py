@@ -287,17 +287,13 @@ def read(path):
     return value
 
 
-def list_derived_figures():
-    """Return the page, the words and the value of each figure that is computed from constants."""
+def compute_figures_of_guides():
+    """Return by page the words and values of the guides' figures that follow from constants."""
     shutdown_s = read("node.settings.NodeSettings.shutdown_timeout_s")
     ipv6_mtu = IPV6_MTU_MIN + ENCAPSULATION_BYTES
-    drift_factor = read("scheduler.features.volumes.core.delays._CLOCK_DRIFT_FACTOR")
-    extension_s = (DEFAULT_FAILOVER_SILENCE_S - replication.REVOCATION_SILENCE_S) / drift_factor
-    full_lease_loss_s = find_least_loss_s(VolumeSpec("", "")) + DEFAULT_INTERVAL_S / 2 + extension_s
     service_logs = read("node.runtime.docker.core.log_rotation._SERVICE_LIMITS")
     job_logs = read("node.runtime.docker.core.log_rotation._JOB_LIMITS")
-    daemon_memory = read("host.core.units._LATER_SETTINGS.MemoryMin")
-    values_by_page = {
+    return {
         "guides/entry-nodes": {
             "stops responding for about {time_words}": (
                 public_addresses.FAILURES_MAX * address_probe.PROBE_INTERVAL_S
@@ -351,6 +347,16 @@ def list_derived_figures():
         "guides/volumes": {
             "dray waits {count} s instead": VOLUME_LOSS_GRACE_S + DEFAULT_FAILOVER_SILENCE_S,
         },
+    }
+
+
+def compute_other_figures():
+    """Return the same for the concepts and the reference."""
+    drift_factor = read("scheduler.features.volumes.core.delays._CLOCK_DRIFT_FACTOR")
+    extension_s = (DEFAULT_FAILOVER_SILENCE_S - replication.REVOCATION_SILENCE_S) / drift_factor
+    full_lease_loss_s = find_least_loss_s(VolumeSpec("", "")) + DEFAULT_INTERVAL_S / 2 + extension_s
+    daemon_memory = read("host.core.units._LATER_SETTINGS.MemoryMin")
+    return {
         "concepts/architecture": {
             "up to {count} MiB of each": int(daemon_memory.removesuffix("M")),
             "`MemoryMin` to {count} MiB": read("host.core.units._PROTECTED_BYTES_MAX") / 2**20,
@@ -374,6 +380,11 @@ def list_derived_figures():
             "or {time} after its lease": SINGLETON_FAILOVER_WAIT_S - node_messages.GRANT_S,
         },
     }
+
+
+def list_derived_figures():
+    """Return the page, the words and the value of each figure that is computed from constants."""
+    values_by_page = compute_figures_of_guides() | compute_other_figures()
     return [(page, *item) for page, values in values_by_page.items() for item in values.items()]
 
 

@@ -21,7 +21,13 @@ KEPT = f"{NAME}.old"
 
 
 @pytest.fixture
-def execute(node, monkeypatch):
+def host_paths():
+    """Return the node's paths, at which no process of the server has a file open."""
+    return Mock(retire=AsyncMock(), may_be_written=Mock(return_value=False))
+
+
+@pytest.fixture
+def execute(node, host_paths, monkeypatch):
     """Return a function that has the node clone its replica, or demote its volume."""
 
     @contextlib.asynccontextmanager
@@ -29,7 +35,7 @@ def execute(node, monkeypatch):
         async with lock_volumes(node.pool, node.engine, [v.spec.name for v in volumes]) as kept:
             yield kept
 
-    monkeypatch.setattr(store, "get_host_paths", lambda *_: AsyncMock())
+    monkeypatch.setattr(store, "get_host_paths", lambda *_: host_paths)
     replicas = store.ReplicaStore(node.pool, node.engine, Mock(), Mock(), Mock(), Mock(), Mock())
     monkeypatch.setattr(replicas, "_change", change)
     monkeypatch.setattr(replicas, "_conversions", node.conversions)
@@ -107,6 +113,15 @@ def test_a_demoted_copy_goes_only_if_the_promoted_snapshot_has_it_all(
     for _ in range(2):
         execute(ReplicaAction.DEMOTE, snapshot_id=snapshot_id)
         assert node.read_volumes() == left
+
+
+@pytest.mark.parametrize("action", [ReplicaAction.DEMOTE, ReplicaAction.CLONE])
+def test_a_copy_that_a_process_can_still_write_to_is_kept(node, execute, host_paths, action):
+    """It equals the snapshot only so far."""
+    node.add_volume("new")
+    host_paths.may_be_written.return_value = True
+    execute(action)
+    assert node.read_volumes()[KEPT] == "new"
 
 
 @pytest.mark.parametrize(
