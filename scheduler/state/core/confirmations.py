@@ -18,6 +18,7 @@ from dray.cluster.port_reports import PortRefusal, digest_ports
 from dray.cluster.route_locks import is_locked
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
+    AttemptState,
     NetworkMode,
     NodeCondition,
     PublishMode,
@@ -150,10 +151,22 @@ def _describe_host_mode_conflicts(
         node = observed.nodes.get(task.node_id) if task.node_id else None
         if task.node_id is None or node is None or task.state is not SlotState.STARTING:
             continue
+        if task.observed is None or task.observed.state is AttemptState.RUNNING:
+            continue  # it has not asked for its ports yet, or has got them
         for port in node.busy_ports:
-            is_refused = port in task.reason.split()  # the node names the port that it waits for
-            if is_refused and not _may_free_ports(snapshot, observed, task.node_id):
+            if _is_wanted(spec, port) and not _may_free_ports(snapshot, observed, task.node_id):
                 yield f"port {port} is used by another program on node {task.node_name}"
+
+
+def _is_wanted(spec: ServiceSpec, busy_port: str) -> bool:
+    """Return whether a service's tasks claim a port that is written [ADDRESS:]N[-N]/PROTOCOL."""
+    numbers, _, protocol = busy_port.rpartition(":")[2].partition("/")
+    is_host_network = spec.task.network_mode is NetworkMode.HOST
+    return any(
+        (str(port.published), port.protocol.name.lower()) == (numbers.partition("-")[0], protocol)
+        for port in spec.ports
+        if is_host_network or port.mode is PublishMode.HOST
+    )
 
 
 def _may_free_ports(snapshot: Snapshot, observed: ObservedState, node_id: NodeId) -> bool:

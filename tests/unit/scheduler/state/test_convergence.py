@@ -145,13 +145,16 @@ def test_a_port_held_by_a_stopping_container_does_not_block_a_service(is_stoppin
     assert bool(service.blocked_reason) != is_stopping
 
 
-@pytest.mark.parametrize("busy", [(), ("22/tcp",)])
-def test_a_port_in_host_mode_blocks_while_it_is_busy(busy):
+@pytest.mark.parametrize(
+    ("busy", "is_blocked"),
+    [((), False), (("22/tcp",), True), (("[::]:22/tcp",), True), (("22/udp", "220/tcp"), False)],
+)
+def test_a_port_in_host_mode_blocks_while_it_is_busy(busy, is_blocked):
     """The task's reason outlasts the conflict until its next try."""
     spec = a_service(ports=(PublishedPort(80, 22, mode=PublishMode.HOST),))
     report = AttemptReport(task_id(1), 1, AttemptState.PENDING, reason=IN_USE)
     service = view([spec], [a_task(1)], [report], [reporting((), busy=busy)])
-    assert bool(service.blocked_reason) == bool(busy)
+    assert bool(service.blocked_reason) == is_blocked
 
 
 def depending(name, on, condition=DependencyCondition.HEALTHY, **options):
