@@ -1,0 +1,1 @@
+"""Measures dray and Docker Swarm on dozens of real hosts."""
