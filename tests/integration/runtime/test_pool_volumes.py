@@ -17,7 +17,7 @@ from dray.node.commands.cleanup import release_pool
 from dray.node.features.volumes.backups.context import JobContext, ScratchDirectories
 from dray.node.features.volumes.backups.save import back_up_volumes
 from dray.node.runtime.interface import Refused
-from dray.node.volumes.pool import conversion
+from dray.node.volumes.pool import btrfs, conversion
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.views import TransferProgress, VolumeTarget
 from tests.contract.runtime.rig import DockerRig, Program, running
@@ -32,7 +32,7 @@ from tests.integration.runtime.pool_node import (
     mount_of,
     open_node,
 )
-from tests.lab.wait import until_in_thread
+from tests.lab.wait import until_in_thread, wait_for
 from tests.support.fakes.engine import FakeProgram
 
 WAL = a_volume("wal")
@@ -86,7 +86,7 @@ async def test_a_pooled_volume_supports_all_plain_volume_operations(
 
 
 async def test_snapshots_under_running_writers_are_consistent(
-    rig: DockerRig, tmp_path: Path
+    rig: DockerRig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Snapshots and backups of two volumes are of one instant; a used volume is not replaced."""
     async with open_node(tmp_path, rig) as node:
@@ -100,6 +100,7 @@ async def test_snapshots_under_running_writers_are_consistent(
         assert report.paused_s > 0
         assert (await node.do("SNAPSHOT", snapshot_id="s2")).paused_s == 0
         assert [paused_s for _, paused_s in await back_up(node, "shop_db")] == [0]
+        wait_for_write_after_next_snapshot(monkeypatch)
         (first, paused_s), (second, _) = await back_up(node, "shop_db", "shop_wal")
         assert paused_s > 0
         assert first - second in (0, 1)
@@ -116,6 +117,19 @@ async def test_snapshots_under_running_writers_are_consistent(
         count = len(await node.read(file="n"))
         assert count - len(await node.read("shop_wal", "n")) in (0, 1)
         await node.run_shell(f"test $(wc -c </data/n) = {count}")
+
+
+def wait_for_write_after_next_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A backup pauses nothing if the writer happens to get no CPU time between its snapshots."""
+    create_snapshot = btrfs.create_snapshot
+
+    def create_and_wait(source: Path, target: Path, *, is_read_only: bool) -> None:
+        monkeypatch.setattr(btrfs, "create_snapshot", create_snapshot)
+        create_snapshot(source, target, is_read_only=is_read_only)
+        size = (target / "data/n").stat().st_size
+        wait_for(lambda: (source / "data/n").stat().st_size > size, "a write")
+
+    monkeypatch.setattr(btrfs, "create_snapshot", create_and_wait)
 
 
 async def back_up(node: Node, *names: str) -> list[tuple[int, float]]:
