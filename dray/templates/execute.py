@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from dray.templates.errors import TemplateError
 from dray.templates.functions import (
     BUILTIN_FUNCTIONS,
     OUTPUT_LENGTH_MAX,
@@ -25,7 +26,6 @@ from dray.templates.syntax import (
     ParenthesizedPipeline,
     Pipeline,
     Template,
-    TemplateError,
     Variable,
 )
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
 from urllib.parse import quote_plus
 
-from dray.templates.syntax import TemplateError
+from dray.templates.errors import TemplateError
 
 OUTPUT_LENGTH_MAX: Final = 1_048_576  # characters of a result, and of each value on the way to it
 PRINTF_WIDTH_MAX: Final = 100  # characters that printf pads to

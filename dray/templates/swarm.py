@@ -20,13 +20,16 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dray.model import ContainerSpec, EnvVar, Mount, StringMap, VolumeSpec, string_map
 from dray.names import ID_BYTES, id_text
-from dray.templates.execute import render_template
+from dray.templates.errors import TemplateError
 from dray.templates.functions import BUILTIN_FUNCTIONS, StructValue, Value
-from dray.templates.syntax import Template, TemplateError, parse
+
+if TYPE_CHECKING:
+    from dray.templates.syntax import Template
+
 
 STANDALONE_SERVICES_PROJECT: Final = "no-stack"
 """The project of services from `docker service create` and the like, which have no stack."""
@@ -134,6 +137,8 @@ def expand_placeholders(
     try:
         template = _parse_template(text, tuple(functions or ()))
         _check_fields_exist(template, root)
+        from dray.templates.execute import render_template
+
         return render_template(template, root, functions)
     except TemplateError as fault:
         return TemplateProblem(f"{_error_prefix(text, fault.offset)}{fault.message}", fault.hint)
@@ -143,12 +148,16 @@ def _parse_template(text: str, functions: tuple[str, ...] = ()) -> Template:
     if (
         functions or len(text) > _CACHEABLE_LENGTH_MAX
     ):  # file content, possibly secret, or a rare long one
+        from dray.templates.syntax import parse
+
         return parse(text, (*BUILTIN_FUNCTIONS, *functions))
     return _parse_cached(text)
 
 
 @lru_cache(maxsize=256)
 def _parse_cached(text: str) -> Template:
+    from dray.templates.syntax import parse
+
     return parse(text, BUILTIN_FUNCTIONS)
 
 
@@ -209,6 +218,8 @@ def could_expand_to(template: str, text: str) -> bool:
 
     Each `{{…}}` matches anything.
     """
+    if not has_placeholders(template):
+        return template == text
     try:
         nodes = _parse_template(template).nodes
     except TemplateError:

@@ -11,6 +11,8 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, NoReturn, TypeAlias
 
+from dray.templates.errors import TemplateError
+
 NESTING_DEPTH_MAX: Final = 50  # blocks in blocks, and parentheses in parentheses
 VARIABLES_MAX: Final = 100  # at a time
 
@@ -38,23 +40,6 @@ _ESCAPE_REPLACEMENTS: Final = dict(zip("abfnrtv\\'\"", "\a\b\f\n\r\t\v\\'\"", st
 _CONSTANTS: Final[dict[str, object]] = {"true": True, "false": False, "nil": None}
 _KEYWORDS: Final = frozenset(("if", "with", "range", "else", "end", "break", "continue"))
 _DEFINITION_KEYWORDS: Final = frozenset(("define", "template", "block"))
-
-
-class TemplateError(Exception):
-    """A template error, raised by `parse` and `run`.
-
-    Attributes:
-        message: What is wrong.
-        hint: What to do, or nothing.
-        offset: Character offset in the text; -1: the caller fills it in.
-    """
-
-    def __init__(self, message: str, hint: str = "", at: int = -1) -> None:
-        """Keep what is wrong."""
-        super().__init__(message)
-        self.message = message
-        self.hint = hint
-        self.offset = at
 
 
 @dataclass(frozen=True, slots=True)

@@ -100,9 +100,10 @@ class _StructList(dict[Any, Any]):
 
 
 def _render(text: str, rows: Sequence[Row]) -> list[str]:
+    from dray.templates.errors import TemplateError
     from dray.templates.execute import render_template
     from dray.templates.functions import BUILTIN_FUNCTIONS, StructValue, format_value
-    from dray.templates.syntax import TemplateError, parse
+    from dray.templates.syntax import parse
 
     def to_json(*values: Value) -> str:
         (value,) = _check_count(values, 1)
