@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from dray.errors import FailedPrecondition
 from dray.model import GLOBAL_KINDS, SlotKey
 from dray.names import NodeId
+from dray.restic.location import parse_location
 from dray.scheduler.planning.reconcile.data.anonymous_pins import (
     find_anonymous_database,
     find_pinned,
@@ -70,6 +71,7 @@ def find_data_loss(
     for slot, path in paths.items():
         name = f"{slot.project}/{slot.service} (in its container, at {path})"
         lost.append(_Data(name, "move it to a volume, as `dray status` describes"))
+    lost += _list_backups(snapshot, nodes, node_id)
     if not lost:
         return None
     names = join_truncated([data.name for data in lost], _NAMES_SHOWN_MAX)
@@ -112,6 +114,19 @@ def list_layer_warnings(
             f"{key.project}/{key.service} has a database at {database.path}, outside any volume: "
             f"{effect}"
         )
+
+
+def _list_backups(snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId) -> Iterator[_Data]:
+    """Yield the backup targets that a node stores, as long as they can still be saved."""
+    if is_node_lost(snapshot, nodes, node_id):
+        return
+    for name, target in sorted(snapshot.backup_targets.items()):
+        if parse_location(target.spec.url).node in (node_id, snapshot.nodes[node_id].name):
+            advice = (
+                f"copy its directory elsewhere and run `dray backup-target add {name} URL "
+                f"--replace`, or give it up with `dray backup-target rm {name}`"
+            )
+            yield _Data(f"backup target {name}", advice)
 
 
 def _is_unreported(nodes: NodeObservations, node_id: NodeId) -> bool:

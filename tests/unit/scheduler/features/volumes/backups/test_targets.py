@@ -14,9 +14,11 @@ from dray.errors import (
     ResourceExhausted,
     RevisionConflict,
 )
-from dray.model import BackupPolicy, EventKind, EventLevel, ProjectSpec, VolumeSpec
+from dray.model import BackupPolicy, EventKind, EventLevel, NodeCondition, ProjectSpec, VolumeSpec
+from dray.scheduler.features.cluster.core.node_data import find_data_loss
 from dray.scheduler.features.volumes.core.backups import history, status, targets
 from dray.scheduler.planning.jobs.schedule import Schedule
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import backup_target_key
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
@@ -246,3 +248,15 @@ def test_a_failure_is_stored_with_its_cause():
     """The last success stays."""
     after = history.record_failure(RunHistory(1.0, 2.0, 3), "x" * 2_000, 4.0)
     assert after == RunHistory(1.0, 4.0, 4, "x" * 1_000)
+
+
+def test_the_node_of_a_target_is_not_removed_while_its_backups_can_be_saved():
+    """Other nodes, and one that is down, may go."""
+    nas = BackupTargetRecord("nas", BackupTargetSpec("node://n2/srv/backups"))
+    snapshot = replace(
+        a_snapshot(nodes=[a_node(1), a_node(2)]), backup_targets={"nas": nas, "far": FAR}
+    )
+    assert "backup target nas" in find_data_loss(snapshot, {}, node_id(2)).message
+    assert find_data_loss(snapshot, {}, node_id(1)) is None
+    down = {node_id(2): NodeObservation(NodeCondition.DOWN, 0.0)}
+    assert find_data_loss(snapshot, down, node_id(2)) is None
