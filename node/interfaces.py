@@ -283,6 +283,13 @@ class ViewSource(Protocol):
         ...
 
 
+async def wait_for_member_change(source: ViewSource, known: FactView) -> None:
+    """Return once a view has other members or node facts; changes of endpoints are skipped."""
+    view = known
+    while view.members_sequence == known.members_sequence:
+        view = await source.wait_view(view.sequence)
+
+
 class Discovery(ViewSource, Protocol):
     """Gossip: what the other nodes publish, and this node's own facts."""
 

@@ -18,7 +18,7 @@ from dray.addresses import HostPort
 from dray.clock import Clock
 from dray.daemon.tasks import wait_for_first
 from dray.model import Member, MemberState, ReachKind
-from dray.node.interfaces import Discovery
+from dray.node.interfaces import Discovery, wait_for_member_change
 from dray.retry import Backoff
 
 CHECK_INTERVAL_S: Final = 0.1  # view changes within this time are checked together
@@ -84,9 +84,13 @@ async def _wait_for_responsiveness_change(
     discovery: Discovery, host: str, clock: Clock, *, is_unresponsive: bool
 ) -> None:
     """Wait until `is_host_unresponsive` for a host equals `is_unresponsive`."""
-    view = number = -1
-    while is_host_unresponsive(discovery, host) is not is_unresponsive:
-        results = await wait_for_first(discovery.wait_view(view), discovery.wait_evidence(number))
-        view = results[0].sequence if 0 in results else view
+    number = -1
+    while True:
+        view = discovery.view()  # first, because gossip's thread may replace it
+        if is_host_unresponsive(discovery, host) is is_unresponsive:
+            return
+        results = await wait_for_first(
+            wait_for_member_change(discovery, view), discovery.wait_evidence(number)
+        )
         number = results.get(1, number)
         await clock.sleep(CHECK_INTERVAL_S)

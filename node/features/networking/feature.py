@@ -32,10 +32,11 @@ from dray.node.agent.core.peers import (
 from dray.node.agent.core.published_endpoints import list_dns_clients
 from dray.node.daemon.node import Feature, Node
 from dray.node.gossip.core.facts.packing import ZONE_FACT_NAME
-from dray.node.interfaces import NetworkConfig, PublicKeys, ViewSource
+from dray.node.interfaces import NetworkConfig, PublicKeys, ViewSource, wait_for_member_change
 from dray.node.session.relays import Relay
 from dray.node.session.reports import SendToLeader
 from dray.node.settings import NodeSettings
+from dray.utils.concurrency import run_both
 from dray.views import DnsQuery, GossipMember, MembersAnswer
 
 ETCD_PORTS: Final = (2379, 2380, STORE_PORT, PEER_PORT)  # etcd's defaults and managed etcd's
@@ -115,7 +116,7 @@ class _Configurator:
 
         def wanted_by(view: FactView) -> NetworkConfig:
             nonlocal before, built
-            if before and clock.monotonic_s() > kept_until_s and has_other_members(view):
+            if before and clock.monotonic_s() >= kept_until_s and has_other_members(view):
                 before = ()  # gossip knows all members by now
             config, keys = self._config, self._public_keys
             inputs = (view.members_sequence, config, keys, before)
@@ -130,7 +131,11 @@ class _Configurator:
             await asyncio.to_thread(disk.write_network, wanted)
             await node.network.ensure(wanted)
 
-        await self._reconciler.run(node.gossip, wanted_by, ensure)
+        async def expire_stored_peers() -> None:
+            await clock.sleep(STORED_PEERS_TTL_S)
+            self._reconciler.mark_reconfigured()
+
+        await run_both(self._reconciler.run(node.gossip, wanted_by, ensure), expire_stored_peers())
 
 
 class NetworkReconciler:
@@ -174,7 +179,7 @@ class NetworkReconciler:
                     continue
                 applied = desired
             await self._clock.sleep(RECONCILE_INTERVAL_MIN_S)
-            await wait_for_first(source.wait_view(view.sequence), self._is_reconfigured.wait())
+            await wait_for_first(wait_for_member_change(source, view), self._is_reconfigured.wait())
 
 
 def _list_blocked_ports(settings: NodeSettings) -> tuple[int, ...]:
