@@ -37,6 +37,7 @@ from dray.node.volumes.handover import HANDOVER_ACTIONS
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.inventory.layer_watcher import LayerWatcher
 from dray.node.volumes.pool.reclaim import Reclaimer
+from dray.node.volumes.pool.runtime import keep_showing_volumes
 from dray.node.volumes.standing import SnapshotStream, StandingRounds
 from dray.views import CopyOptions, DataQuery, VolumeTarget
 from dray.views.changed_files import ChangedFiles
@@ -68,6 +69,7 @@ def declare_volumes(node: Node) -> Feature:
             "journals": partial(node.journals.run, node.clock),
             "pool": node.host.pool.run,
             "pool-snapshots": Reclaimer(node.host.pool, node.clock).run,
+            "pool-paths": partial(keep_showing_volumes, node.runtime),
             "volume-changes": node.replicas.run,
             "conversion-clean-up": node.replicas.clean_up_conversions,
             "standing-rounds": standing.run,

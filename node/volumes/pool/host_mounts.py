@@ -138,6 +138,17 @@ def bind(source: str, path: str, *, is_recursive: bool) -> None:
         _mount("none", mounted, _MS_REC | _MS_SHARED)
 
 
+def bind_read_only(source: str, path: str) -> None:
+    """Mount a directory read-only at a real path. Later mounts there do not cover the source."""
+    bind(source, path, is_recursive=False)
+    try:
+        with open_real_path(path) as mounted:
+            _mount("none", mounted, _MS_REMOUNT | _MS_BIND | _MS_RDONLY)
+    except OSError:
+        unmount(path)
+        raise
+
+
 def _mount(source: str, target: str, flags: int) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None):

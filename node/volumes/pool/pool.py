@@ -98,6 +98,11 @@ class Pool:
         """Whether the pool is a file in `directory`. Valid after `exists`."""
         return self.root != self._given
 
+    @property
+    def is_open(self) -> bool:
+        """Whether it has been made ready for use."""
+        return self._is_open
+
     def locate_disk(self) -> Path:
         """Return a directory of the file system that holds the pool. Blocks."""
         return self._image.resolve().parent if self.is_in_file else self.root

@@ -18,6 +18,7 @@ from dray.node.runtime.interface import Runtime
 from dray.node.volumes.capture.mounts import read_mounts
 from dray.node.volumes.pool import btrfs, records
 from dray.node.volumes.pool.blocking import call, limit_stall, run_helper, run_to_end
+from dray.node.volumes.pool.engine_paths import is_engine_path, is_read_only_mount, renew_mounts
 from dray.node.volumes.pool.engine_volumes import EngineVolumes
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import Change, ChangeKind, Owner
@@ -111,6 +112,7 @@ class Replacements:
             if await call((incoming := self.get_incoming(name)).exists):
                 await call(self._put_in_place, incoming, name, change.labels, change.lineage)
             await self._engine.ensure(name, change.labels, is_pooled=True)
+            await call(renew_mounts, name, str(self._pool.get_data_directory(name)))
         else:
             await call(records.remove_owner, self._pool, name)
         if change.kind is ChangeKind.REMOVE:
@@ -223,4 +225,5 @@ def _create_subvolume(path: Path, snapshot: Path | None) -> None:
 
 def _is_mounted(name: str) -> bool:
     """Return whether the engine has mounted a pooled volume, as it does for a container."""
-    return any(mount.root.endswith(f"/volumes/{name}/data") for mount in read_mounts())
+    paths = (mount.path for mount in read_mounts() if mount.root.endswith(f"/volumes/{name}/data"))
+    return not all(is_engine_path(name, path) and is_read_only_mount(path) for path in paths)

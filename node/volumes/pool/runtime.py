@@ -12,14 +12,17 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.cluster.directories import is_directory_key
+from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
-from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, Unavailable
+from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.node.runtime.core.volumes import build_in_place_request, find_in_place_directory
 from dray.node.runtime.docker.adapter import DockerRuntime
+from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.storage import open_volume
 from dray.node.runtime.interface import RefusalKind, Refused, Runtime, StartResult, Volume
 from dray.node.volumes.pool.blocking import call, measure_directory, run_to_end
 from dray.node.volumes.pool.changes import lock_volumes
+from dray.node.volumes.pool.engine_paths import EnginePaths, is_engine_path, is_read_only_mount
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
 from dray.node.volumes.pool.host_paths import HostPaths
 from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY
@@ -50,15 +53,74 @@ class PoolRuntime(DockerRuntime):
             self, root, pool.log, lambda: list_changes(pool), pool.measure_returnable
         )
         self._engine_volumes = EngineVolumes(pool, self)
+        self._engine_paths = EnginePaths(pool, self._mount_briefly)
+        self._has_connected = asyncio.Event()
         self._readability_lock = threading.Lock()  # a disk that hangs takes only one thread
 
     async def start(
         self, container_id: str, *, last_started_unix_s: float = 0.0
     ) -> StartResult | Refused:
-        """Start a container; its end will not unmount the host's disks."""
+        """Start a container; its end will unmount neither the host's disks nor its volumes."""
+        paths = await self._list_pooled_paths(container_id)
+        for name, path in paths.items():
+            await self._show(name, path)
         result = await super().start(container_id, last_started_unix_s=last_started_unix_s)
         await self.host_paths.protect_disks()
+        for name, path in paths.items():
+            # After a restart of the engine, another container has prevented its own mount.
+            if await call(is_read_only_mount, path) and await self._is_alive(container_id):
+                await self.stop(container_id, signal="SIGKILL", grace_s=0.0)
+                text = f"another container keeps volume {name} read-only until it ends"
+                return Refused(RefusalKind.OTHER, text, retryable=True)
         return result
+
+    async def keep_showing_volumes(self) -> None:
+        """Show the pooled volumes at the engine's paths whenever it starts, until cancelled."""
+        while True:
+            await self._has_connected.wait()
+            self._has_connected.clear()
+            with log_failure(self.pool.log, "volumes not shown at Docker's paths", DrayError):
+                if await self.pool.open():
+                    await self._show_all()
+
+    async def _show_all(self) -> None:
+        data_root = (await self.info()).data_root
+        for name in await self._engine_volumes.list_pooled():
+            async with self.pool.get_volume_lock(name):
+                if await self.is_pooled(name):
+                    await self._show(name, f"{data_root}/volumes/{name}/_data")
+
+    @contextlib.asynccontextmanager
+    async def _open_events(self) -> AsyncIterator[EngineStream]:
+        async with super()._open_events() as stream:
+            self._has_connected.set()
+            yield stream
+
+    async def _list_pooled_paths(self, container_id: str) -> dict[str, str]:
+        """Return the engine's paths of a container's pooled volumes, by name, unless it runs."""
+        setup = await self.read_setup(container_id) if self.pool.is_open else None
+        if setup is None or setup.is_running:
+            return {}
+        return {
+            name: path
+            for name, path in setup.mount_points.items()
+            if is_engine_path(name, path)
+            and self._engine_volumes.is_pooled(await self.find_volume(name))
+        }
+
+    async def _show(self, name: str, path: str) -> None:
+        with log_failure(self.pool.log, "volume not shown at Docker's path", DrayError):
+            await self._engine_paths.show(name, path)
+
+    async def _mount_briefly(self, name: str) -> None:
+        async with open_volume(self._client, name) as helper:
+            with contextlib.suppress(NotFound):  # the engine has mounted the volume to find out
+                async with self.read_archive(helper, "/missing"):
+                    pass
+
+    async def _is_alive(self, container_id: str) -> bool:
+        setup = await self.read_setup(container_id)
+        return setup is not None and setup.is_running
 
     async def list_unreadable(self, volumes: Iterable[Volume]) -> frozenset[str]:
         """Return the pooled volumes among these without their directory; a slow pool has none."""
@@ -216,6 +278,11 @@ async def list_unreadable_volumes(runtime: Runtime, volumes: Iterable[Volume]) -
     if isinstance(runtime, PoolRuntime):
         return await runtime.list_unreadable(volumes)
     return frozenset()
+
+
+async def keep_showing_volumes(runtime: Runtime) -> None:
+    """Keep the files of pooled volumes at the engine's paths, until cancelled."""
+    await (runtime.keep_showing_volumes() if isinstance(runtime, PoolRuntime) else asyncio.Future())
 
 
 def get_host_paths(runtime: Runtime, root: Path, log: Logger) -> HostPaths:

@@ -116,6 +116,15 @@ def check_replication_without_leader(shop, source):
     shop.wait_until_armed()
 
 
+def check_files_of_stopped_service(shop, host):
+    """A job that stops the service finds its files at Docker's path, and cannot delete them."""
+    words = "/var/lib/docker/volumes/shop_data/_data/words"
+    shop.dray("stop", "shop/db")
+    assert host.exec(["cat", words]).stdout == "plain\n"
+    assert "Read-only" in host.exec(["sh", "-c", f"rm {words} 2>&1"], check=False).stdout
+    shop.dray("start", "shop/db")
+
+
 @pytest.mark.timeout(400)
 def test_a_replicated_volume_fails_over_with_its_service(lab_factory):
     """The steps of docs/guides/replication.md."""
@@ -130,6 +139,7 @@ def test_a_replicated_volume_fails_over_with_its_service(lab_factory):
         first = shop.wait_until_armed()
         shop.wait_for_words("plain")
         assert not made.json(shop.manager, "status")["relayed_transfers"]
+        check_files_of_stopped_service(shop, first)
         check_replication_without_leader(shop, first)
 
         shop.append("drained")

@@ -116,7 +116,9 @@ class Node:
             return read(writable / "data") == read(snapshot / "data")
 
         def list_mounts():
-            return [SimpleNamespace(root=f"/volumes/{name}/data") for name in self.mounted]
+            return [
+                SimpleNamespace(path="/mnt", root=f"/volumes/{name}/data") for name in self.mounted
+            ]
 
         monkeypatch.setattr(asyncio, "to_thread", to_thread)
         for module in (blocking, conversion, replacement):
