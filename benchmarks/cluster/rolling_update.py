@@ -82,13 +82,17 @@ async def request():
     try:
         async with asyncio.timeout(LIMIT_S):
             address = resolved()
+            resolved_s = time.monotonic()
             reader, writer = await asyncio.open_connection(address, 80)
+            connected_s = time.monotonic()
             writer.write(f"GET {where} HTTP/1.0\r\n\r\n".encode())
             data = await reader.read(-1)
             writer.close()
             if wanted not in data:
                 raise ValueError(f"an answer of {len(data)} bytes: {data[:40]!r}")
-        times.append(time.monotonic() - began_s)
+        ended_s = time.monotonic()
+        steps_s = (resolved_s - began_s, connected_s - resolved_s, ended_s - connected_s)
+        times.append((ended_s - began_s, *steps_s))
     except (OSError, ValueError, IndexError, TimeoutError) as error:
         counts["failed"] += 1
         took_s = time.monotonic() - began_s
@@ -108,7 +112,10 @@ async def main():
     per_s = round(counts["asked"] / (time.monotonic() - began_s), 1)
     figures = {**counts, "per_s": per_s, "failures": failures[:50]}
     for what, part in (("p50_ms", 0.5), ("p95_ms", 0.95), ("p99_ms", 0.99)):
-        figures[what] = round(times[int(len(times) * part)] * 1000, 1) if times else None
+        figures[what] = round(times[int(len(times) * part)][0] * 1000, 1) if times else None
+    slowest = times[int(len(times) * 0.99):]
+    for index, what in enumerate(("slow_dns_ms", "slow_connect_ms", "slow_response_ms"), 1):
+        figures[what] = round(1000 * sum(row[index] for row in slowest) / (len(slowest) or 1), 1)
     print(json.dumps(figures))
 
 asyncio.run(main())

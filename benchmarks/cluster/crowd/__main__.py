@@ -1,6 +1,6 @@
 """Takes dray and Docker Swarm through the same steps on dozens of real hosts. Prints JSON.
 
-`python -m benchmarks.cluster.crowd [--hosts 48] [--ways WAY…] [--until STEP]` (as root) gives each
+`python -m benchmarks.cluster.crowd [--hosts 24] [--ways WAY…] [--until STEP]` (as root) gives each
 way new hosts, three of them managers. `encrypted` is dray with its default, WireGuard.
 
 - *join*: until all hosts are ready nodes.
@@ -65,7 +65,7 @@ def round_figures(figures: Any) -> Any:
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--hosts", type=int, default=48)
+    parser.add_argument("--hosts", type=int, default=24, help="two cores are too few for 48")
     parser.add_argument("--ways", nargs="+", choices=WAYS, default=("encrypted", "swarm"))
     parser.add_argument("--until", choices=STEPS, default=STEPS[-1], help="the last step")
     options = parser.parse_args()

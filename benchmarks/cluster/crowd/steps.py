@@ -5,10 +5,13 @@ from __future__ import annotations
 import contextlib
 import os
 import random
+import re
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
+
+import psutil
 
 from benchmarks.cluster.crowd.orchestrators import TIMEOUT_S, Dray, Swarm, run_docker, run_on_each
 from benchmarks.cluster.everyday.orchestrators import MANAGERS
@@ -42,6 +45,36 @@ def read_host_cpu_s(host: Host) -> float:
     return int((directories[0] / "cpu.stat").read_text().split()[1]) / 1e6  # cgroup v2
 
 
+def _list_daemons(hosts: Sequence[Host], pattern: str) -> list[psutil.Process]:
+    """Return the processes of some hosts whose command lines match."""
+    found = []
+    for host in filter(Host.is_on, hosts):
+        for pid in host.lab.cgroups.processes(host.name, "user"):
+            with contextlib.suppress(psutil.NoSuchProcess):
+                if re.search(pattern, " ".join((process := psutil.Process(pid)).cmdline())):
+                    found.append(process)
+    return found
+
+
+@contextlib.contextmanager
+def _measure_daemons(managers: Sequence[Host], bystander: Host) -> Iterator[Figures]:
+    """Give the figures that `scheduler.fleet` has too; none for Swarm, or after a power cut."""
+    schedulers = _list_daemons(managers, "scheduler run")
+    node = _list_daemons([bystander], r"node run|dns\.child|nft_child")
+    before = {process: sum(process.cpu_times()[:4]) for process in (*schedulers, *node)}
+    figures: Figures = {}
+    yield figures
+    with contextlib.suppress(psutil.NoSuchProcess):
+        used = {process: sum(process.cpu_times()[:4]) - cpu_s for process, cpu_s in before.items()}
+        if leader := max(schedulers, key=used.get, default=None):
+            figures |= {
+                "leader_cpu_s": used[leader],
+                "leader_mib": leader.memory_info().rss >> 20,
+                "node_cpu_s": sum(map(used.get, node)),
+                "node_mib": sum(process.memory_info().rss for process in node) >> 20,
+            }
+
+
 class Crowd:
     """The hosts of one run. The first worker is a bystander, which runs no replica of `web`."""
 
@@ -67,11 +100,12 @@ class Crowd:
         """Return the duration of an action, and its CPU time beyond that of as long a rest."""
         began_s, machine_s = time.monotonic(), read_machine_cpu_s()
         bystander_s = read_host_cpu_s(self._bystander)
-        action()
+        with _measure_daemons(self._lab.hosts[:MANAGERS], self._bystander) as daemons:
+            action()
         took_s, (machine_rate, bystander_rate) = time.monotonic() - began_s, self._rest_rates
         machine_s = read_machine_cpu_s() - machine_s
         bystander_s = read_host_cpu_s(self._bystander) - bystander_s
-        return {
+        return daemons | {
             "took_s": took_s,
             "machine_cpu_s": machine_s,
             "machine_extra_cpu_s": machine_s - machine_rate * took_s,
@@ -120,7 +154,8 @@ class Crowd:
         figures = self._time(lambda: time.sleep(REST_S))
         machine_s, bystander_s = figures["machine_cpu_s"], figures["bystander_extra_cpu_s"]
         self._rest_rates = (machine_s / REST_S, bystander_s / REST_S)
-        return {
+        daemons = {k: v for k, v in figures.items() if k.startswith(("leader_", "node_", "took_"))}
+        return daemons | {
             "machine_cpu_percent": 100 * self._rest_rates[0],
             "bystander_cpu_percent": 100 * self._rest_rates[1],
         }

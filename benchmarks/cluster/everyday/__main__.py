@@ -16,6 +16,8 @@ default. The Swarm is not encrypted, which is its default. Both get the same pla
 - *update*: a changed variable replaces the 10 replicas with each orchestrator's defaults, while 100
   requests a second look the name up and connect anew. Until the start of the last new one;
   *told_s*: until the update is reported done. The engines alone: one is started at a time.
+- *paced*: the same with one `update_config` for both, which replaces a replica every few seconds.
+  *slow_…_ms*: where the slowest 1 % of the requests have waited, on average.
 - *worker*, *leader*: a worker, or the leader's host, loses power, until its replicas run elsewhere,
   and until no other host's DNS names their addresses. See `benchmarks.cluster.node_failover`.
 
@@ -51,7 +53,7 @@ from tests.lab.etcd import EtcdCluster
 from tests.lab.releases import SUITES
 
 HOSTS: Final = 5
-ROWS: Final = ("deploy", "idle", "crash", "update", "worker", "leader")
+ROWS: Final = ("deploy", "idle", "crash", "update", "paced", "worker", "leader")
 WAYS: Final = ("dray", "encrypted", "swarm", "docker")
 
 

@@ -143,7 +143,7 @@ def idle(way: Cluster) -> Run:
     return run
 
 
-def update(way: Cluster) -> Run:
+def update(way: Cluster, *, is_paced: bool = False) -> Run:
     """Replace all replicas while a client calls the service."""
 
     def list_daemon_pids() -> set[int]:
@@ -168,7 +168,7 @@ def update(way: Cluster) -> Run:
     ended_s: list[float] = []
 
     def replace_all() -> None:
-        way.replace()
+        way.replace(is_paced=is_paced)
         ended_s.append(time.time())
 
     command = threading.Thread(target=replace_all)
@@ -189,6 +189,7 @@ def update(way: Cluster) -> Run:
         "p99_ms": during["p99_ms"] or NEVER,
         "steady_p99_ms": before["p99_ms"] or NEVER,
         "steady_p50_ms": before["p50_ms"] or NEVER,
+        **{name: value for name, value in during.items() if name.startswith("slow_")},
         "requests": during["asked"],
         "failed": during["failed"],
         "client_wait_s": client_wait_s,
@@ -289,6 +290,7 @@ def rows(way: Way) -> dict[str, Callable[[], Run]]:
         "idle": partial(idle, way),
         "crash": partial(crash, way),
         "update": partial(update, way),
+        "paced": partial(update, way, is_paced=True),
         "worker": partial(worker, way),
         "leader": partial(leader, way),
     }

@@ -44,6 +44,8 @@ ONE: Final = (
 )
 # It passes at once. At one check a second, the checks alone would saturate two cores.
 HEALTH_CHECK: Final = {"test": "true", "interval": "3s"}
+# One replica every few seconds, so that both orchestrators do the same work in the same time.
+PACED_UPDATE: Final = {"parallelism": 1, "delay": "3s", "order": "start-first"}
 PROJECT: Final = "shop"
 
 Place = tuple[Host, str]
@@ -93,7 +95,7 @@ class Cluster(Way, Protocol):
     web: str
     tasks: str
 
-    def replace(self) -> None:
+    def replace(self, *, is_paced: bool = False) -> None:
         """Replace all replicas of `web`; return when the update is reported done."""
         ...
 
@@ -119,13 +121,15 @@ def containers(way: Way, service: str, hosts: Sequence[Host] = ()) -> list[Place
     ]
 
 
-def build_compose(replicas: int, release: int = 0, *, has_health_check: bool = False) -> str:
+def build_compose(
+    replicas: int, release: int = 0, *, has_health_check: bool = False, is_paced: bool = False
+) -> str:
     """Return the Compose file; another `release` replaces the containers of `web`."""
     web = {
         "image": WEB.reference,
         "restart": "unless-stopped",
-        "environment": {"RELEASE": str(release)},
-        "deploy": {"replicas": replicas},
+        "environment": {"RELEASE": f"{release} paced" if is_paced else str(release)},
+        "deploy": {"replicas": replicas, **({"update_config": PACED_UPDATE} if is_paced else {})},
         **({"healthcheck": HEALTH_CHECK} if has_health_check else {}),
     }
     one = {"image": BUSYBOX.reference, "restart": "unless-stopped", "command": ONE}
@@ -229,9 +233,11 @@ class Dray:
         """Start replicas by `dray up`."""
         return time_deployment(self, replicas)
 
-    def replace(self) -> None:
+    def replace(self, *, is_paced: bool = False) -> None:
         """Deploy the next release."""
-        self.apply(build_compose(REPLICAS, 1, has_health_check=self.has_health_check))
+        self.apply(
+            build_compose(REPLICAS, 1, has_health_check=self.has_health_check, is_paced=is_paced)
+        )
 
     def leader(self) -> Host:
         """Return the host with the leading scheduler, after etcd's leader has moved there, too."""
@@ -317,14 +323,16 @@ class Swarm:
         """Start replicas by `docker stack deploy`."""
         return time_deployment(self, replicas)
 
-    def replace(self) -> None:
+    def replace(self, *, is_paced: bool = False) -> None:
         """Deploy the next release."""
 
         def is_completed() -> bool:
             service = self._manager.docker.api.inspect_service(f"{PROJECT}_web")
             return service.get("UpdateStatus", {}).get("State") == "completed"
 
-        self.apply(build_compose(REPLICAS, 1, has_health_check=self.has_health_check))
+        self.apply(
+            build_compose(REPLICAS, 1, has_health_check=self.has_health_check, is_paced=is_paced)
+        )
         wait_for(is_completed, "the update is completed", deadline_s=LIMIT_S, poll_s=0.2)
 
     def leader(self) -> Host:

@@ -31,7 +31,12 @@ from pathlib import Path
 from benchmarks.scheduler.fleet.cluster import ZONES, Cluster
 from benchmarks.scheduler.fleet.hosts import Cgroup, set_up_router
 from benchmarks.scheduler.fleet.results_table import TITLES, render_table
-from benchmarks.scheduler.fleet.scenarios import REPLICAS_PER_SERVICE, ROLLOUT_REPLICAS, Run
+from benchmarks.scheduler.fleet.scenarios import (
+    REPLICAS_PER_SERVICE,
+    ROLLOUT_REPLICAS,
+    TASKS_PER_NODE,
+    Run,
+)
 from benchmarks.support.provenance import about, etcd_version
 
 ALWAYS = ("join", "start", "deploy")  # the other scenarios need these
@@ -48,6 +53,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--real", type=int, default=50, help="how many nodes are real daemons")
     parser.add_argument("--gossip", action="store_true", help="simulated nodes gossip too")
     parser.add_argument("--replicas", type=int, default=ROLLOUT_REPLICAS, help="in the rollout")
+    parser.add_argument("--tasks", type=int, default=TASKS_PER_NODE, help="of each node")
     parser.add_argument("--leader-changes", type=int, default=1, help="the median is reported")
     parser.add_argument("--only", default=",".join(TITLES), help="scenarios (default: %(default)s)")
     parser.add_argument("--timeout-s", type=float, default=600.0, help="of each scenario")
@@ -83,7 +89,7 @@ async def run_scenarios(options, size: int, disk: str, memory: str, group: str) 
         has_full_gossip=options.gossip,
     )
     await cluster.create()
-    run = Run(cluster, options.timeout_s, options.replicas)
+    run = Run(cluster, options.timeout_s, options.replicas, options.tasks)
     async with cluster.client:
         for scenario in TITLES:
             if scenario in (*ALWAYS, *options.only.split(",")):
@@ -132,6 +138,8 @@ def name_run(options, size: int) -> str:
         name += ", only small services"
     elif options.replicas != ROLLOUT_REPLICAS:
         name += f", {options.replicas} replicas in the rollout"
+    if options.tasks != TASKS_PER_NODE:
+        name += f", {options.tasks} tasks each"
     return f"{name}, all in gossip" if options.gossip else name
 
 

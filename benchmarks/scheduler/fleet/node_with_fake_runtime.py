@@ -57,7 +57,7 @@ class CountingEngine(FakeEngine):
 class BridgeNetworks:
     """Replaces `DockerNetworkClient`: creates the bridge that the engine would create."""
 
-    def __init__(self, socket_path: Path) -> None:
+    def __init__(self, socket_path: Path, failures: object) -> None:
         self._network: DockerNetwork | None = None
 
     async def inspect_network(self) -> DockerNetwork | None:

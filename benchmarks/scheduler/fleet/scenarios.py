@@ -118,11 +118,15 @@ class Run:
     """The scenarios of one cluster. Each returns when the cluster has recovered."""
 
     def __init__(
-        self, cluster: Cluster, timeout_s: float, replicas: int = ROLLOUT_REPLICAS
+        self,
+        cluster: Cluster,
+        timeout_s: float,
+        replicas: int = ROLLOUT_REPLICAS,
+        tasks_per_node: int = TASKS_PER_NODE,
     ) -> None:
         self._cluster = cluster
         self._timeout_s = timeout_s
-        self._tasks = TASKS_PER_NODE * len(cluster.nodes)
+        self._tasks = tasks_per_node * len(cluster.nodes)
         self._replicas = min(replicas, self._tasks)
         self._wanted: Counter[str] = Counter()  # containers by image
         self._logs = [LogReader(scheduler) for scheduler in cluster.schedulers]
