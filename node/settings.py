@@ -88,9 +88,9 @@ class NodeSettings(DaemonSettings):
         10.0,
         at_least=0.0,
         at_most=600.0,
-        description="How long the daemon waits for a leader after its start, before it starts the "
-        "tasks stored on disk. Danger: with a shorter time it may start tasks that run "
-        "elsewhere by now.",
+        description="How long the daemon waits for a leader when the daemon starts. After this "
+        "time, it starts the tasks that are recorded on its disk. Danger: with a shorter time it "
+        "may start tasks that run elsewhere by now.",
     )
     run_dir: Path = declare(
         PATH,
@@ -123,8 +123,9 @@ class NodeSettings(DaemonSettings):
         SIZE_BYTES,
         None,
         at_least=0,
-        description="Size up to which the file for replicated volumes grows, such as 50GiB; by "
-        "default it grows while 4 GiB of its disk stay free, or a tenth of a small one.",
+        description="Maximum size of the file that holds replicated volumes, such as 50GiB. By "
+        "default, the file can grow until only 4 GiB of the disk are free, or a tenth of the disk "
+        "if the disk is small.",
     )
     transfer_rate: int | None = declare(
         SIZE_BYTES,
@@ -162,8 +163,9 @@ class NodeSettings(DaemonSettings):
         at_least=10.0,
         at_most=3_600.0,
         description="How long a shutdown of the host may take to hand over replicated volumes and "
-        "stop all containers. Keep it below the time after which the hypervisor cuts the power. "
-        "A container's longer stop_grace_period still counts.",
+        "stop all containers. Keep it below the time after which the hypervisor cuts the power. If "
+        "a container's stop_grace_period is longer than this, the container still gets its whole "
+        "grace period.",
     )
     filter_every_packet: bool = declare(
         SWITCH,

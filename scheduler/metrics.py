@@ -66,7 +66,9 @@ class Metrics:
         """Start at zero."""
         self._is_leader_gauge = _metric_without_labels("1 while this scheduler leads")
         self._rounds = _metric_without_labels("Rounds of the leader", is_counter=True)
-        self._round_duration = DurationHistogram("Time of a round, planning and commits")
+        self._round_duration = DurationHistogram(
+            "Duration of one scheduling round, including planning and commits"
+        )
         self._commit_duration = DurationHistogram("Time of one transaction of the leader")
         self._commit_conflicts = _metric_without_labels(
             "Commits that conflicted with another writer", is_counter=True
@@ -77,7 +79,9 @@ class Metrics:
         self._unplaced_slots = _metric_without_labels(
             "Slots that fit on no node, in the last round"
         )
-        self._store_revision = _metric_without_labels("Store revision of this scheduler's mirror")
+        self._store_revision = _metric_without_labels(
+            "The etcd revision that this scheduler's copy of the cluster's state has reached"
+        )
         self._store_bytes = ScalarMetric("Database size of an etcd server", ("server", "part"))
         self._store_healthy = ScalarMetric(
             "1 while an etcd server responds and has no alarm", ("server",)
@@ -86,7 +90,8 @@ class Metrics:
             "Nodes by condition, as the leader sees them", ("condition",)
         )
         self._autoscaled_replicas = ScalarMetric(
-            "Replicas of services that are scaled automatically: as decided, and the bounds",
+            "For each autoscaled service: the number of replicas that the autoscaler has chosen, "
+            "and the minimum and maximum",
             ("project", "service", "number"),
         )
         self._autoscaling_load = ScalarMetric(

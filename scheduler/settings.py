@@ -38,8 +38,8 @@ class SchedulerSettings(DaemonSettings):
 
     etcd: tuple[ServiceUrl, ...] = declare(
         SERVICE_URLS,
-        description="Client URLs of etcd, all members of one cluster. If only one of three is "
-        "named, dray stops when that one does.",
+        description="Client URLs of etcd, all members of one cluster. If you list only one of "
+        "three members, dray stops working when that member stops.",
     )
     listen: HostPort = declare(
         ADDRESS_AND_PORT,
@@ -63,8 +63,9 @@ class SchedulerSettings(DaemonSettings):
         5.0,
         at_least=2.0,
         at_most=60.0,
-        description="How long a silent leader keeps its role, 2 s to 60 s. A shorter time fails "
-        "over sooner; below 3 s a slow disk of etcd can depose a healthy leader.",
+        description="How long a silent leader keeps its role, 2 s to 60 s. With a shorter time, "
+        "another scheduler takes over sooner. Below 3 s, a healthy leader can lose its role if "
+        "etcd's disk is slow.",
     )
     etcd_user: str = declare(TEXT, "", description="User of etcd; empty: none.")
     etcd_password: Secret = declare(
@@ -84,11 +85,11 @@ class SchedulerSettings(DaemonSettings):
     secrets_key: Path | None = declare(
         PATH,
         None,
-        description="File of 32 random bytes, the key that encrypts secrets in etcd; the same for "
-        "all schedulers, and to be kept apart from backups of etcd. Without it secrets "
-        "are stored unencrypted. Danger: if the file is lost, so are the secrets. It "
-        "may contain several keys, one after another: the first encrypts, all decrypt; "
-        "`dray secrets rotate` writes them.",
+        description="File with the key that encrypts secrets in etcd: 32 random bytes. Use the "
+        "same key on all schedulers, and do not store it with backups of etcd. Without it secrets "
+        "are stored unencrypted. Danger: if the file is lost, so are the secrets. The file may "
+        "contain several keys, one after another. The first key is used to encrypt, and any of "
+        "them can decrypt. `dray secrets rotate` writes these keys.",
     )
     certificate_life_s: float = declare(
         DURATION_S,
@@ -102,8 +103,9 @@ class SchedulerSettings(DaemonSettings):
     backup_dir: Path = declare(
         PATH,
         Path("/var/lib/dray/manager/backups"),
-        description="Directory of a manager's daily backups, with managed etcd. They are encrypted "
-        "with secrets_key. For another directory the unit needs ReadWritePaths.",
+        description="Directory in which a manager stores its daily backups, if the cluster uses "
+        "managed etcd. They are encrypted with secrets_key. If you choose another directory, add "
+        "it to ReadWritePaths in the systemd unit.",
     )
     backup_hour: int = declare(
         INTEGER,
@@ -131,11 +133,11 @@ class SchedulerSettings(DaemonSettings):
         replace(LABELS, metavar="NAME=RULES"),
         (),
         flag="--node-class",
-        description="How much of the nodes with the label class=NAME to use, the same for all "
-        'schedulers: "cpu:200% memory:120% reserve_cpus:0.5 reserve_memory:1g". cpu '
-        "and memory are the share to give out after the reserve, 100% to 1000%. "
-        "Danger: overcommitted resources can run out; with memory, the kernel then "
-        "kills containers.",
+        description="How much CPU and memory tasks may reserve on the nodes that have the label "
+        'class=NAME, for example "cpu:200% memory:120% reserve_cpus:0.5 reserve_memory:1g". Set '
+        "the same value on all schedulers. The node's reserve is subtracted first. cpu and memory "
+        "are the percentages of the remainder that tasks may reserve, from 100% to 1000%. Danger: "
+        "overcommitted resources can run out; with memory, the kernel then kills containers.",
     )
     preempt_across_projects: bool = declare(
         SWITCH,
@@ -162,18 +164,18 @@ class SchedulerSettings(DaemonSettings):
     acme_dns: str = declare(
         TEXT,
         "",
-        description="Command by which the leader proves wildcard names to get their certificates; "
-        "the same for all schedulers. `COMMAND present NAME VALUE` sets a TXT record and returns "
-        "when it can be seen, `COMMAND cleanup NAME VALUE` removes it; each has 5 minutes. Danger: "
-        "it has the rights of the scheduler.",
+        description="Command that the leader runs for the DNS challenge when it orders a wildcard "
+        "certificate. Set the same command on all schedulers. `COMMAND present NAME VALUE` sets a "
+        "TXT record and returns when it can be seen, `COMMAND cleanup NAME VALUE` removes it; each "
+        "has 5 minutes. Danger: it has the rights of the scheduler.",
     )
 
     sync_hosts: str = declare(
         TEXT,
         "",
-        description="Git servers with private addresses that the syncs of non-admins may use, the "
-        'same for all schedulers: "git.internal 192.0.2.0/24 *.example.com". Danger: any user who '
-        "may deploy can make the leader connect to these.",
+        description="Git servers on private addresses from which users other than admins may sync, "
+        'for example "git.internal 192.0.2.0/24 *.example.com". Set the same list on all '
+        "schedulers. Danger: any user who may deploy can make the leader connect to these.",
     )
     sync_webhook_listen: HostPort | None = declare(
         ADDRESS_AND_PORT,
@@ -186,16 +188,17 @@ class SchedulerSettings(DaemonSettings):
         80,
         at_least=0,
         at_most=100,
-        description="Use of a node's Docker disk above which the build cache, old builds, and "
-        "unused images that their registry still has are removed; the same for all schedulers. "
-        "100 turns this off.",
+        description="When a node's Docker disk is fuller than this percentage, dray removes the "
+        "build cache, old builds, and unused images that are still available from their registry. "
+        "Set the same value on all schedulers. 100 turns this off.",
     )
     prometheus_hosts: str = declare(
         TEXT,
         "",
-        description="Hosts that `x-dray.autoscale.prometheus` may name beside services of its "
-        'project, the same for all schedulers: "10.0.0.5 192.0.2.0/24 *.example.com", or "*" for '
-        "all. Danger: any user who may deploy can make the leader connect to these.",
+        description="`x-dray.autoscale.prometheus` may always name a service of the same project. "
+        'This setting lists the other hosts that it may name, for example "10.0.0.5 192.0.2.0/24 '
+        '*.example.com", or "*" for any host. Set the same list on all schedulers. Danger: any '
+        "user who may deploy can make the leader connect to these.",
     )
 
     def __post_init__(self) -> None:

@@ -27,7 +27,7 @@ class CliSettings(ConnectionSettings):
     """The settings of one command.
 
     Attributes:
-        output_format: Table, JSON or YAML; None for the command's default.
+        output_format: Table, JSON or YAML. If it is not set, each command uses its own default.
         is_color: Whether output to a terminal may use colours.
         ansi: The value of `--ansi` or `COMPOSE_ANSI`.
         progress: The value of `--progress` or `COMPOSE_PROGRESS`.

@@ -1,6 +1,6 @@
 """Deploy a project without starting its services, as `dray up --no-start` does.
 
-`dray start` or `dray up` starts them; only then do the nodes create containers and volumes.
+A service with one replica gets its container and volumes, and `dray start` or `dray up` starts it.
 Services that run already are updated, and keep running.
 """
 

@@ -409,11 +409,10 @@ async def _confirm_deployment(
         context.warn("did not wait for the containers to start; --wait does")
     else:
         status = await _wait_for_orphans(client, context, project.name, reply, args.timeout)
-    if args.no_start and has_compose_meaning(args):
-        context.warn(
-            "warning: containers are created at their first start, so `docker start` and "
-            "`docker cp` find none yet; use `dray compose start SERVICE`"
-        )
+    if args.no_start and not args.detach:
+        from dray.cli.workflows.services.created import check_created_containers
+
+        status = status or await check_created_containers(client, context, project.name, reply)
     is_awaited = args.wait or not (args.detach or args.no_start or has_compose_meaning(args))
     await deployment.warn_if_unprotected(client, wait=is_awaited)
     if proxies is not None and not args.detach:

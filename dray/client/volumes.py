@@ -16,7 +16,6 @@ from dray import views
 from dray.api.v1 import backup_pb2, cluster_pb2, directories_pb2, spec_pb2
 from dray.client.streams import StreamCalls
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
-from dray.cluster.changed_files import PREVIEW_TIMEOUT_S
 from dray.convert import from_proto, to_proto
 from dray.errors import DrayError, ErrorCode
 from dray.model import SlotKey
@@ -245,6 +244,8 @@ class VolumeCalls(StreamCalls, UnaryCalls):
     ) -> views.PreviewVolumeFilesResponse:
         """List the files in containers that a move or a conversion of volumes would discard."""
         request = cluster_pb2.PreviewVolumeFilesRequest(project=project, volumes=volumes)
+        from dray.cluster.changed_files import PREVIEW_TIMEOUT_S
+
         return await self._call(
             request, views.PreviewVolumeFilesResponse, extra_s=PREVIEW_TIMEOUT_S
         )
@@ -256,6 +257,8 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         request = cluster_pb2.PreviewDrainFilesRequest(node=node)
         for slot in slots:
             request.slots.add(project=slot.project, service=slot.service, slot=slot.slot)
+        from dray.cluster.changed_files import PREVIEW_TIMEOUT_S
+
         return await self._call(request, views.PreviewDrainFilesResponse, extra_s=PREVIEW_TIMEOUT_S)
 
     async def locate_directories(

@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 
 from dray.model import Hook
 from dray.names import TaskId
-from dray.views.backups import BackupCredentials, TransferProgress
+from dray.views.backups import BackupCredentials
+from dray.views.protected_volumes import TransferProgress
 from dray.views.streams import VolumeTarget
 
 __all__ = [

@@ -197,6 +197,7 @@ class AttemptReports:
             fetched. While there are some, sent at least once a second.
         sent_unix_s: The node's clock when it sent this, seconds since 1970; 0: not told. The times
             in `attempts` are by the same clock: what counts are their distances from this one.
+        started_kept_tasks: All kept tasks whose containers a user has started with `docker start`.
     """
 
     is_complete: bool
@@ -204,6 +205,7 @@ class AttemptReports:
     forgotten_tasks: tuple[TaskId, ...] = ()
     pulls: tuple[PullProgress, ...] = ()
     sent_unix_s: float = 0.0
+    started_kept_tasks: tuple[TaskId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

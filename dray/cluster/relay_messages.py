@@ -13,9 +13,12 @@ from dray.model import SlotKey
 from dray.names import TaskId
 from dray.views.directories import DirectoryCommand
 from dray.views.entry import FloatingAddress
-from dray.views.images import ImageFetch, ImageIdentity, ImageLookup, ImageQuery
+from dray.views.exec import ExecStart
+from dray.views.image_lookups import ImageLookup, ImageQuery
+from dray.views.images import ImageFetch, ImageIdentity
+from dray.views.logs import LogQuery
 from dray.views.storage import DataQuery, StorageQuery, StorageRemoval
-from dray.views.streams import CopyOptions, DnsQuery, ExecStart, LogQuery, PortTarget
+from dray.views.streams import CopyOptions, DnsQuery, PortTarget
 from dray.views.takeovers import ComposeCommand
 from dray.views.usage import UsageQuery
 

@@ -9,11 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dray.images import full_name, is_imported, is_sent
 from dray.model import ImagePin, ServiceSpec
-from dray.views import TagPin
+
+if TYPE_CHECKING:
+    from dray.views import TagPin
+
 
 EARLIER_DIGESTS_MAX: Final = 8
 _ANY_SERVICE: Final = ""
@@ -167,4 +170,6 @@ class ProjectTags:
 
     def _put(self, tag: str, service: str, pin: ImagePin, earlier: tuple[str, ...] = ()) -> None:
         self._pins.pop((tag, service), None)
+        from dray.views import TagPin
+
         self._pins[tag, service] = TagPin(tag, replace(pin, is_adopted=False), service, earlier)

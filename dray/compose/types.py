@@ -5,11 +5,15 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from dray.cluster.notices import NoticeKind
-from dray.model import ProjectSpec, StringMap
+from dray.model import StringMap
 from dray.names import pre_start_name
+
+if TYPE_CHECKING:
+    from dray.model import ProjectSpec
+
 
 SERVICE_COMPLETED_CONDITION: Final = "service_completed_successfully"
 """The condition of `depends_on` that makes the other service a job."""

@@ -24,13 +24,9 @@ from dray.deploy.container_notes import list_container_notices
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_graph import link_builds, order_builds_by_dependency, read_dockerfile
 from dray.deploy.images.image_pins import fetch_stored_services, fetch_tag_pins, pin_images
-from dray.deploy.images.image_transfer import send_images
-from dray.deploy.images.node_tags import (
-    describe_rebuilt_image,
-    find_rebuilt_images,
-    follow_docker_pulls,
-)
+from dray.deploy.images.node_tags import follow_docker_pulls
 from dray.deploy.images.prepull import prepull_images
+from dray.deploy.images.rebuilt_tags import describe_rebuilt_image, find_rebuilt_images
 from dray.deploy.local_files import resolve_local_mounts
 from dray.deploy.node_gaps import collect_gap_warnings
 from dray.deploy.notes import (
@@ -77,6 +73,7 @@ from dray.files import DiskFiles
 from dray.images import registry_of
 from dray.model import JOB_KINDS, ProjectSource, ProjectSpec, ServiceModeKind, ServiceSpec
 from dray.names import pre_start_name
+from dray.utils.concurrency import run_both
 from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange, SlotState
 from dray.wire_versions import WireMinor
 
@@ -185,7 +182,7 @@ class Deployment:
                 old_source, lasting = response.project.source, response.spec
         self.notices.recall(old_source)
         await self._use_stored_secrets(client, lasting)
-        loaded, self._directories = await resolve_local_mounts(
+        resolving = resolve_local_mounts(
             client,
             self._output,
             self.notices,
@@ -196,6 +193,9 @@ class Deployment:
             is_recreated=self._recreates_all,
             options=self._options,
             kept_sources=self._kept_sources,
+        )
+        (loaded, self._directories), rebuilt = await run_both(
+            resolving, self._find_rebuilds(client)
         )
         if loaded.refusals:
             raise _build_compose_error(loaded.refusals)
@@ -220,23 +220,21 @@ class Deployment:
         self.notices.add(
             await list_unused_names(client, project, old_source, is_requested=is_requested)
         )
-        await self._follow_rebuilds(client)
-        self._source_change = describe_source_change(name, old_source, self._source)
-        self._source = inherit_remotes(old_source, self._source)
-        return self._source_change
-
-    async def _follow_rebuilds(self, client: Client) -> None:
-        """Recreate the services whose tag was built anew on their node, or say that they stay."""
-        if self._deployed is None or self._options.no_recreate:
-            return
-        services = (
-            spec for spec in self.loaded.project.services if spec.name not in self._recreated
-        )
-        rebuilt = await find_rebuilt_images(client, services, self._deployed)
         if self._options.has_compose_meaning:
             self._recreated.update(rebuilt)
         else:
             self.notices.add(describe_rebuilt_image(*item) for item in rebuilt.items())
+        self._source_change = describe_source_change(name, old_source, self._source)
+        self._source = inherit_remotes(old_source, self._source)
+        return self._source_change
+
+    async def _find_rebuilds(self, client: Client) -> dict[str, str]:
+        """Return by service the tags that were built anew on a node where it runs."""
+        if self._deployed is None or self._options.no_recreate:
+            return {}
+        names = self._selected_services - self._recreated
+        services = (spec for spec in self.loaded.project.services if spec.name in names)
+        return await find_rebuilt_images(client, services, self._deployed)
 
     async def _use_stored_secrets(self, client: Client, deployed: ProjectSpec | None) -> None:
         services, kind = self.select_services().project.services, NoticeKind.STORED_SECRET
@@ -518,6 +516,8 @@ class Deployment:
             if not stored:
                 await check_existing_compose_volumes(client, project)
             if self._built_images:
+                from dray.deploy.images.image_transfer import send_images
+
                 await send_images(
                     client,
                     self._built_images,

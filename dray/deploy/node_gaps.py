@@ -7,11 +7,11 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.errors import DrayError
-from dray.machine.core.capabilities import MANAGER_USES, Gap, Use, find_gaps
 from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
     from dray.client import Client
+    from dray.machine.core.capabilities import Gap, Use
     from dray.model import ProjectSpec
     from dray.views import Node
 
@@ -20,10 +20,15 @@ _NAMES_SHOWN_MAX: Final = 5
 
 async def collect_gap_warnings(client: Client, project: ProjectSpec) -> list[str]:
     """Return the warnings; the cluster is not asked about a project without such needs."""
-    uses = [Use.REPLICATION] if any(volume.copies > 1 for volume in project.volumes) else []
+    is_replicated = any(volume.copies > 1 for volume in project.volumes)
+    if not (is_replicated or project.backups):
+        return []
+    from dray.machine.core.capabilities import Use
+
+    uses = [Use.REPLICATION] if is_replicated else []
     uses += [Use.BACKUPS] if project.backups else []
     try:
-        return describe_node_gaps((await client.list_nodes()).nodes, uses) if uses else []
+        return describe_node_gaps((await client.list_nodes()).nodes, uses)
     except DrayError:  # advice must not stop a deployment
         return []
 
@@ -33,7 +38,11 @@ def describe_node_gaps(nodes: Iterable[Node], uses: Sequence[Use]) -> list[str]:
     names_by_gap: defaultdict[Gap, list[str]] = defaultdict(list)
     for node in nodes:
         if node.info is not None:
+            from dray.machine.core.capabilities import MANAGER_USES
+
             own = (use for use in uses if node.record.is_manager or use not in MANAGER_USES)
+            from dray.machine.core.capabilities import find_gaps
+
             for gap in find_gaps(node.info.missing_capabilities, node.info.os_ids, own):
                 names_by_gap[gap].append(node.record.name)
     return [

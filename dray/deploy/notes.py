@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dray.cluster.directories import is_directory_key
 from dray.cluster.notices import VARIABLE_KINDS, Notice, NoticeKind
@@ -26,8 +26,12 @@ from dray.model import (
 )
 from dray.templates.swarm import could_expand_to
 from dray.utils.secret_text import HIDDEN, PUBLIC_PATHS
-from dray.views import ReplicatedVolume, ServiceChange, SpecChange
+from dray.views import ServiceChange, SpecChange
 from dray.views.text import join_truncated
+
+if TYPE_CHECKING:
+    from dray.views import ReplicatedVolume
+
 
 # A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
 _NAMES_SHOWN_MAX: Final = 5

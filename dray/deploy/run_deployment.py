@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import PurePosixPath
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dray.client import Client, Write
 from dray.compose.mounts.local_mounts import MountSourceKind
@@ -15,7 +15,6 @@ from dray.data.kinds import DataKind, classify_mount
 from dray.deploy.deployment import Deployment, add_source_position
 from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
 from dray.deploy.removed import retry_after_removal
-from dray.deploy.run_overrides import RunOverrides
 from dray.deploy.run_plan import plan_run
 from dray.deploy.source import describe_source_change
 from dray.errors import DrayError, NotFound
@@ -29,6 +28,10 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.views import ChangeKind, ServiceChange, SlotState
+
+if TYPE_CHECKING:
+    from dray.deploy.run_overrides import RunOverrides
+
 
 _MAY_BE_HEALTHY: Final = (SlotState.STARTING, SlotState.RUNNING, SlotState.UNKNOWN)
 

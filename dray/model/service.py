@@ -394,6 +394,13 @@ class ServiceSpec:
     image_pin: ImagePin | None = None
     local_paths: tuple[LocalPath, ...] = field(default=(), compare=False)
 
+    def can_create_container(self, replicas: int) -> bool:
+        """Return whether a service with so many replicas can have a container before it starts.
+
+        Docker creates a container that shares a namespace only beside that namespace's owner.
+        """
+        return replicas == 1 and self.keeps_containers and not self.task.lenders
+
     @property
     def takes_pin(self) -> bool:
         """Whether the service's image may be pinned.

@@ -8,13 +8,13 @@ nodes report, or unknown; a *verdict* is a final conclusion that the leader has 
 
 from __future__ import annotations
 
-import enum
 from dataclasses import dataclass
 
+from dray.model.confinement import Confinement
+from dray.model.contents import ContentKind, ContentRef
 from dray.model.extensions import UnhealthyAction
 from dray.model.ports import PublishedPort
 from dray.model.project import NetworkSpec, VolumeSpec
-from dray.model.resources import ContainerLimits
 from dray.model.service import Dependency, TaskTemplate
 from dray.model.task import (
     Epoch,
@@ -67,23 +67,6 @@ class TaskAssignment:
 
 
 @dataclass(frozen=True, slots=True)
-class Confinement:
-    """Marks a service revision in a tenant's project; it gets raw sockets only by `cap_add`.
-
-    Attributes:
-        is_by_tenant: A tenant chose its task spec.
-        has_project_image: The revision's image must be one that the project has uploaded, or pulled
-            with its own credentials.
-        default_limits: For the limits that its task spec leaves open. They are no part of that
-            spec, so a change of them replaces no task.
-    """
-
-    is_by_tenant: bool = False
-    has_project_image: bool = False
-    default_limits: ContainerLimits | None = None
-
-
-@dataclass(frozen=True, slots=True)
 class TaskSpecEntry:
     """The task spec of a service revision, sent and stored once for all its tasks.
 
@@ -117,6 +100,7 @@ class TaskSpecEntry:
         keeps_container: A task starts its container again, rather than a new one.
         files: The files that its revision names. `ProjectParts.contents` may have others under
             their keys.
+        creates_container: A task that arrives with `stop` gets its container, which is not started.
     """
 
     service: ServiceKey
@@ -140,6 +124,7 @@ class TaskSpecEntry:
     expected_ports: ExpectedPorts | None = None
     keeps_container: bool = False
     files: tuple[ContentRef, ...] = ()
+    creates_container: bool = False
 
     @property
     def has_project_image(self) -> bool:
@@ -162,6 +147,8 @@ class Assignment:
         tasks: The tasks, sorted by slot, then task id; at most `NodeCapacity.tasks_max`.
         specs: What the tasks' service revisions run, each once.
         kept_task_ids: Tasks that may be assigned again, so the node keeps their stopped containers.
+        startable_task_ids: The kept tasks whose containers may run if a user starts them with
+            `docker start`.
     """
 
     cluster_id: ClusterId
@@ -171,6 +158,7 @@ class Assignment:
     tasks: tuple[TaskAssignment, ...] = ()
     specs: tuple[TaskSpecEntry, ...] = ()
     kept_task_ids: tuple[TaskId, ...] = ()
+    startable_task_ids: tuple[TaskId, ...] = ()
 
     @property
     def version(self) -> tuple[Epoch, StoreRevision]:
@@ -256,36 +244,3 @@ class TrafficShare:
     service: str
     service_revision: ServiceRevision
     percent: int
-
-
-class ContentKind(enum.Enum):
-    """What a piece of content is for."""
-
-    CONFIG = 1
-    """May be kept on disk."""
-    SECRET = 2
-    """Kept in memory only, never logged."""
-    REGISTRY_AUTH = 3
-    """The JSON of one entry of Docker's `auths`; kept in memory only, never logged."""
-
-
-@dataclass(frozen=True, slots=True)
-class ContentRef:
-    """A reference to a config, secret or credential, which a node fetches when a task needs it.
-
-    Attributes:
-        kind: What the content is for.
-        key: Key under the project's `configs:` or `secrets:`, or the registry's host.
-        name: Full name in the cluster; empty for credentials.
-        digest: SHA-256 of the content, 32 bytes. For secrets and credentials: of a random salt and
-            the content, so that it gives nothing away.
-        size_bytes: Size of the content, at most 500 kB.
-        template_driver: "golang" to fill in placeholders; empty: none.
-    """
-
-    kind: ContentKind
-    key: str
-    name: str = ""
-    digest: bytes = b""
-    size_bytes: int = 0
-    template_driver: str = ""

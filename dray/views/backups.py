@@ -6,6 +6,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dray.views.header import NO_HEADER, ResponseHeader
+from dray.views.protected_volumes import (
+    ListProtectedVolumesResponse,
+    ProtectedVolume,
+    RunHistory,
+    TransferProgress,
+)
 
 __all__ = [
     "BackUpClusterResponse",
@@ -72,38 +78,6 @@ class BackupCredentials:
 
 
 @dataclass(frozen=True, slots=True)
-class RunHistory:
-    """The results of a recurring operation, such as the backups of one volume.
-
-    Attributes:
-        succeeded_unix_s: When the last successful run began; 0: never.
-        failed_unix_s: When the last run ended, if it failed; 0: it did not.
-        failures: Failed runs since the last successful one.
-        problem: Why the last run failed; empty: it did not.
-    """
-
-    succeeded_unix_s: float = 0.0
-    failed_unix_s: float = 0.0
-    failures: int = 0
-    problem: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class TransferProgress:
-    """How far a backup, restore, verification or copy is.
-
-    Attributes:
-        step: What is being done, such as "uploading".
-        done_bytes: Bytes processed in this step.
-        total_bytes: Bytes that this step has to process; 0: not known.
-    """
-
-    step: str = ""
-    done_bytes: int = 0
-    total_bytes: int = 0
-
-
-@dataclass(frozen=True, slots=True)
 class BackupTarget:
     """A place for backups, and its status.
 
@@ -120,42 +94,6 @@ class BackupTarget:
     volume_count: int = 0
     cluster_backups: RunHistory = RunHistory()
     problem: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class ProtectedVolume:
-    """A volume or bind mount that has a backup policy, and its status.
-
-    Attributes:
-        project: The volume's project.
-        volume: The volume's key in the Compose file, the Docker name of one replica's volume, or a
-            path.
-        name: Docker's name of the volume, or its path.
-        node: The node that has its data; empty: it has no data yet.
-        target: The backup target.
-        schedule: The schedule of the volume's backups.
-        backups: The volume's backups.
-        verifications: The verifications of its backups.
-        warning: Why the volume's backups protect less than they seem to; empty: they do not.
-        running: The operation that runs on it. None: none, or there is no leader.
-        is_suspect: The volume's newest backup is empty or much smaller than the earlier ones;
-            `warning` has the sizes.
-        has_database: For unprotected data: the node has seen the files of a database in this
-            volume.
-    """
-
-    project: str
-    volume: str
-    name: str = ""
-    node: str = ""
-    target: str = ""
-    schedule: str = ""
-    backups: RunHistory = RunHistory()
-    verifications: RunHistory = RunHistory()
-    warning: str = ""
-    running: TransferProgress | None = None
-    is_suspect: bool = False
-    has_database: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,25 +210,6 @@ class BackUpClusterResponse:
     header: ResponseHeader = NO_HEADER
     progress: TransferProgress | None = None
     saved: SavedBackup | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class ListProtectedVolumesResponse:
-    """The volumes with a backup policy that the caller may see.
-
-    Attributes:
-        header: The response header.
-        volumes: The volumes, sorted by project and volume.
-        unprotected: The volumes and writable host paths of services that have no backup policy, in
-            the same order and with only their names and node; at most 10,000.
-        lists_unprotected: `unprotected` is filled: it was asked for, and the scheduler is not
-            older.
-    """
-
-    header: ResponseHeader = NO_HEADER
-    volumes: tuple[ProtectedVolume, ...] = ()
-    unprotected: tuple[ProtectedVolume, ...] = ()
-    lists_unprotected: bool = False
 
 
 @dataclass(frozen=True, slots=True)

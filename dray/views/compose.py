@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from dray.views.deployments import PendingExplanation, PlannedAction, ServiceChange
 from dray.views.header import NO_HEADER, ResponseHeader
-from dray.views.projects import PendingExplanation, PlannedAction, ServiceChange
 
 __all__ = ["ApplyComposeResponse", "ProjectFile"]
 

@@ -7,7 +7,13 @@ import enum
 from dataclasses import dataclass
 
 from dray.model import VolumeSpec
-from dray.names import TaskId
+from dray.views.directory_locations import (
+    DirectoryClaim,
+    DirectoryFiles,
+    DirectoryReport,
+    LocateDirectoriesResponse,
+    MirrorState,
+)
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
@@ -74,26 +80,6 @@ class HostPathReport:
 
 
 @dataclass(frozen=True, slots=True)
-class MirrorState:
-    """A version of a server's directory.
-
-    Attributes:
-        digest: The SHA-256 of its manifest, in hex; empty: there is none.
-        sequence: A later version has a higher number.
-        task_ids: In a command: the node's tasks that were assigned before the directory was read.
-        content_digest: In a report: identifies the names and contents of the files, without their
-            owners and modes.
-        is_missing: In a report: the directory no longer exists, or its node was removed.
-    """
-
-    digest: str = ""
-    sequence: int = 0
-    task_ids: tuple[TaskId, ...] = ()
-    content_digest: str = ""
-    is_missing: bool = False
-
-
-@dataclass(frozen=True, slots=True)
 class DirectoryCommand:
     """The leader's request to a node.
 
@@ -122,137 +108,6 @@ class DirectoryCommand:
     wanted: bytes = b""
     overwrite: tuple[str, ...] = ()
     mirror: MirrorState | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class DirectoryFiles:
-    """Some files of a local directory.
-
-    Attributes:
-        paths: The first 100, sorted.
-        count: How many there are.
-    """
-
-    paths: tuple[str, ...] = ()
-    count: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class DirectoryReport:
-    """A node's response to a `DirectoryCommand`.
-
-    Attributes:
-        node: Name of the node; the scheduler fills it in.
-        lacks_manifest: The node lacks the manifest.
-        missing: A bit for each of the manifest's distinct contents that the node lacks; empty: it
-            has all.
-        changed_count: How many files are written or removed.
-        conflicts: Paths that were edited locally, and that dray may not replace; at most 100.
-            Nothing was changed.
-        kept: Paths that were shipped, no longer exist locally, and stay in the volume; at most 100.
-        unknown_digests: Versions that the volume has received, and whose manifests the node lacks.
-        is_in_place: The path is the volume's data.
-        left_unix_s: When the volume's data was last known to be at the path; 0: never, or it still
-            is.
-        problem: Why the node could not be asked; the scheduler fills it in.
-        mirror: The response to a command with a `mirror`.
-        added: The files that are new in the volume. None: the node runs an earlier release.
-        replaced: The files that get another content.
-        removed: The files that are removed.
-        adjusted: The files that only get another owner or mode.
-        differing: The files that stay unlike the local ones, because something else has changed or
-            removed them.
-        recovery_path: The node's directory that keeps the replaced and the removed files for 14
-            days.
-        ownerless_digest: For `LIST_MISSING`: a digest of the version that does not depend on its
-            checkout's owner.
-        host_path: The path on `node` that is the volume's data; empty: none. The scheduler fills it
-            in.
-        is_outdated: With `is_in_place`: the path is a file that was replaced or edited, and running
-            containers still have the earlier one. Since wire minor 19.
-        portable_digest: Like `ownerless_digest`, but also without file managers' litter and the
-            write permissions of the group and of others. Since wire minor 20.
-        modes: With `portable_digest`: for each entry, six bytes of its path's SHA-256 and two of
-            its mode.
-    """
-
-    node: str = ""
-    lacks_manifest: bool = False
-    missing: bytes = b""
-    changed_count: int = 0
-    conflicts: tuple[str, ...] = ()
-    kept: tuple[str, ...] = ()
-    unknown_digests: tuple[str, ...] = ()
-    is_in_place: bool = False
-    left_unix_s: float = 0.0
-    problem: str = ""
-    mirror: MirrorState | None = None
-    added: DirectoryFiles | None = None
-    replaced: DirectoryFiles | None = None
-    removed: DirectoryFiles | None = None
-    adjusted: DirectoryFiles | None = None
-    differing: DirectoryFiles | None = None
-    recovery_path: str = ""
-    ownerless_digest: str = ""
-    host_path: str = ""
-    is_outdated: bool = False
-    portable_digest: str = ""
-    modes: bytes = b""
-
-
-@dataclass(frozen=True, slots=True)
-class DirectoryClaim:
-    """Names a path on nodes that may hold the data of a local directory already.
-
-    Attributes:
-        volume: The directory's volume.
-        path: The absolute path.
-        nodes: The nodes that its services may run on, by name or id; empty: all.
-        is_required: The path on the first of `nodes` becomes the volume's data, or the call fails.
-        caller_node: The node that the caller runs on; empty: none.
-        prefers_caller_node: A new volume uses the path on `caller_node`.
-        has_local_content: The caller has files for a new volume, so only a path that containers
-            have used counts.
-        may_use_caller_node: A new volume uses the path on `caller_node`, unless the project's data
-            is on another node or that node takes no tasks.
-        other_data: With `may_use_caller_node`: the other volumes and host paths of its services.
-    """
-
-    volume: VolumeSpec
-    path: str
-    nodes: tuple[str, ...] = ()
-    is_required: bool = False
-    caller_node: str = ""
-    prefers_caller_node: bool = False
-    has_local_content: bool = False
-    may_use_caller_node: bool = False
-    other_data: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class LocateDirectoriesResponse:
-    """Where the data of a project's local directories is.
-
-    Attributes:
-        header: The response header.
-        volumes: Docker's names of the project's volumes that have a node, also after the project's
-            removal.
-        locations: One for each claim. Its `node` has the volume, or else data at the path; empty:
-            none has.
-        is_tenant: The caller is a tenant, for whom no path on a node is used.
-        older_nodes: Nodes with a release that knows no local directories.
-        server_directories: One for each of the request's `server_directories`, with a `mirror` or a
-            `problem`.
-        has_mirrors: All nodes can mirror a server's directory.
-    """
-
-    header: ResponseHeader = NO_HEADER
-    volumes: tuple[str, ...] = ()
-    locations: tuple[DirectoryReport, ...] = ()
-    is_tenant: bool = False
-    older_nodes: tuple[str, ...] = ()
-    server_directories: tuple[DirectoryReport, ...] = ()
-    has_mirrors: bool = False
 
 
 @dataclass(frozen=True, slots=True)

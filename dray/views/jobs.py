@@ -5,83 +5,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dray.model import ServiceSpec
-from dray.model.values import StringMap
 from dray.views.header import NO_HEADER, ResponseHeader
+from dray.views.runs import RunOptions, RunServiceResponse, StopRunResponse
 
 __all__ = ["Job", "ListJobsResponse", "Run", "RunOptions", "RunServiceResponse", "StopRunResponse"]
-
-
-@dataclass(frozen=True, slots=True)
-class RunOptions:
-    """Overrides for one run of a service; empty fields keep the service's values.
-
-    Attributes:
-        command: The command and its arguments.
-        entrypoint: The entry point that replaces the service's. Without a `command` the service's
-            own has no effect.
-        environment: Further variables as NAME=value.
-        user: User that runs it.
-        working_dir: Directory to run it in.
-        without_dependencies: Start without waiting for the service's dependencies.
-        name: A name of its own in DNS.
-        attach: Run one container, and start it once the caller has attached: see
-            `ExecStart.attach`. This and the fields below came with wire_minor 15; check it first,
-            since older schedulers ignore them.
-        tty: Give it a terminal. Without `attach`, false keeps the service's setting.
-        stdin: Keep its standard input open. Without `attach`, false keeps the service's setting.
-        spec: The service to run, in place of the deployed one, which stays unchanged and need not
-            exist. It is checked like a deployment. The project must have its networks, volumes,
-            configs and secrets.
-        with_ports: Publish the service's ports.
-        with_aliases: Be found under the service's name and aliases.
-        labels: Further labels of the container.
-    """
-
-    command: tuple[str, ...] = ()
-    entrypoint: tuple[str, ...] = ()
-    environment: tuple[str, ...] = ()
-    user: str = ""
-    working_dir: str = ""
-    without_dependencies: bool = False
-    name: str = ""
-    attach: bool = False
-    tty: bool = False
-    stdin: bool = False
-    spec: ServiceSpec | None = None
-    with_ports: bool = False
-    with_aliases: bool = False
-    labels: StringMap = ()
-
-
-@dataclass(frozen=True, slots=True)
-class RunServiceResponse:
-    """The run that was created: the name of its temporary service, and its number.
-
-    Attributes:
-        header: The response header.
-        run: The service that it is while it is under way: "backup-run-17".
-        number: The run's number.
-        is_repeated: The same `request_id` had been carried out before.
-    """
-
-    header: ResponseHeader = NO_HEADER
-    run: str = ""
-    number: int = 0
-    is_repeated: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class StopRunResponse:
-    """The run is being stopped.
-
-    Attributes:
-        header: The response header.
-        is_repeated: The same `request_id` had been carried out before.
-    """
-
-    header: ResponseHeader = NO_HEADER
-    is_repeated: bool = False
 
 
 @dataclass(frozen=True, slots=True)

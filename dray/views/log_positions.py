@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.names import TaskId
-from dray.views.streams import LogLine, LogPosition, LogQuery
+from dray.views.logs import LogLine, LogPosition, LogQuery
 
 __all__ = ["LogPositions"]
 

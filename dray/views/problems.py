@@ -6,6 +6,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass, field
 
+from dray.views.alert_targets import AlertTarget
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
@@ -164,30 +165,6 @@ class Diagnosis:
     activities: tuple[Problem, ...] = ()
     warnings: tuple[Problem, ...] = ()
     unchecked_sites: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class AlertTarget:
-    """A URL that is notified of problems. The URL is a secret, and is never returned.
-
-    Attributes:
-        name: The target's name.
-        service_name: The kind of its URL, such as "Slack".
-        projects: The target gets only the problems of these projects; empty: all problems.
-        omits_logs: The target's messages have no log lines.
-        is_heartbeat: The target gets no problems, but a request every minute while the cluster has
-            a leader.
-        sent_unix_s: When the target last accepted a message; 0: not known.
-        problem: Why the last attempt failed; empty: it did not.
-    """
-
-    name: str = ""
-    service_name: str = ""
-    projects: tuple[str, ...] = ()
-    omits_logs: bool = False
-    is_heartbeat: bool = False
-    sent_unix_s: float = 0.0
-    problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dray.views.backups import TransferProgress
+from dray.views.deployments import ServiceChange
 from dray.views.header import NO_HEADER, ResponseHeader
-from dray.views.projects import ServiceChange
+from dray.views.protected_volumes import TransferProgress
 
 __all__ = [
     "CancelVolumeOperationResponse",

@@ -3,12 +3,12 @@
 
 from __future__ import annotations
 
-import enum
 from dataclasses import dataclass
 
 from dray.addresses import HostPort
 from dray.model import ClusterRecord, Epoch, NetworkEncryption, NodeCondition
 from dray.names import NodeId, SchedulerId
+from dray.views.cluster_info import EngineAccess, GetClusterInfoResponse
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.ingress import CertificateStatus
 from dray.views.problems import Diagnosis
@@ -28,38 +28,6 @@ __all__ = [
     "SetNetworkEncryptionResponse",
     "UpdateClusterResponse",
 ]
-
-
-class EngineAccess(enum.Enum):
-    """A caller's access to the Docker Engine behind a Docker API socket, in ascending order."""
-
-    NONE = 1
-    """Nothing."""
-    READ = 2
-    """Metadata and logs, but no contents of files."""
-    FULL = 3
-    """Everything."""
-
-
-@dataclass(frozen=True, slots=True)
-class GetClusterInfoResponse:
-    """The cluster's record, the responding scheduler's version, and facts about the caller.
-
-    Attributes:
-        header: The response header.
-        cluster: The cluster's id, generation, address ranges and limits.
-        version: Version of dray of the scheduler that answered.
-        wire_minor: Minor version of the wire that it speaks.
-        engine_access: What a Docker API socket may pass to its engine for this caller.
-        caller_address: The IP address that the call came from; empty: unknown.
-    """
-
-    header: ResponseHeader = NO_HEADER
-    cluster: ClusterRecord | None = None
-    version: str = ""
-    wire_minor: int = 0
-    engine_access: EngineAccess | None = None
-    caller_address: str = ""
 
 
 @dataclass(frozen=True, slots=True)

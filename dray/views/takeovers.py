@@ -10,7 +10,7 @@ from dray.model import Mount, PublishedPort
 from dray.model.values import StringMap
 from dray.names import NodeId
 from dray.views.changed_files import ChangedFiles
-from dray.views.directories import DirectoryClaim
+from dray.views.directory_locations import DirectoryClaim
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from dray.model import AttemptReport, Epoch, PublishedPort, SlotKey, TaskUsage
 from dray.names import NodeId, TaskId
 from dray.views.header import NO_HEADER, ResponseHeader
-from dray.views.images import ImageConfig
+from dray.views.image_configs import ImageConfig
 from dray.views.slots import SlotState
 
 __all__ = ["GetTaskResponse", "JobResult", "ListTasksResponse", "Task"]

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 
 from dray.model import Event
 from dray.views.header import NO_HEADER, ResponseHeader
-from dray.views.nodes import Node
-from dray.views.projects import Project, Service
+from dray.views.node_summaries import Node
+from dray.views.project_summaries import Project
+from dray.views.services import Service
 from dray.views.tasks import Task
 
 __all__ = ["ListEventsResponse", "ObjectChange", "WatchKind", "WatchResponse"]

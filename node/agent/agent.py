@@ -325,7 +325,8 @@ class Agent:
             if task_id in self.tasks.states and task_id not in awaiting:
                 self.tasks.apply_event(task_id, DesiredStateChanged(False))
         for task_id in (*change.to_stop, *change.to_forget):
-            if not (self.is_kept(task_id) and self.tasks.states[task_id].is_kept):
+            is_at_rest = self.is_kept(task_id) and self.tasks.states[task_id].is_kept
+            if not is_at_rest or self.tasks.states[task_id].is_started_by_user:
                 self._wake_runner(task_id)
         for task_id in change.to_keep:
             state = self.tasks.states[task_id]
@@ -339,11 +340,17 @@ class Agent:
         self.tasks.changed.notify()
 
     def _end_unseen_tasks(self) -> None:
-        """Report tasks that first arrive with a stop as stopped, once no container is unknown."""
-        tasks = self.assigned.assignment.tasks if self.assigned else ()
-        for task in tasks:
-            if task.stop and task.task_id not in self.tasks.states and self.has_adopted_containers:
-                self.tasks.add(TaskState(task.task_id, task.slot))
+        """End the tasks that first arrive with a stop, once no container is unknown.
+
+        One of `dray create` is unwanted from its beginning, so it gets its container first.
+        """
+        if self.assigned is None or not self.has_adopted_containers:
+            return
+        for task in self.assigned.assignment.tasks:
+            if task.stop and task.task_id not in self.tasks.states:
+                is_created = self.assigned.get_spec_entry(task).creates_container
+                state = TaskState(task.task_id, task.slot, is_wanted=not is_created)
+                self.tasks.add(replace(state, service_revision=task.service_revision))
                 self.tasks.apply_event(task.task_id, DesiredStateChanged(False))
                 self._start_runner(task.task_id)
 
@@ -432,6 +439,10 @@ class Agent:
         assigned = self.assigned
         is_listed = assigned is not None and task_id in assigned.assignment.kept_task_ids
         return is_listed and not self.is_assigned(task_id)
+
+    def is_startable(self, task_id: TaskId) -> bool:
+        """Return whether a kept task's container may run if a user starts it."""
+        return self.assigned is not None and task_id in self.assigned.assignment.startable_task_ids
 
     async def remove_kept_containers(self, volume: str) -> None:
         """Remove kept and abandoned containers that have a volume, or the engine would keep it."""
@@ -733,7 +744,8 @@ class Agent:
             await self._clock.sleep(_PUBLISH_DEBOUNCE_S)
             number = self.tasks.changed.version
             self._publish_endpoints()
-            kept = (state.container_id for state in self.tasks.states.values() if state.is_kept)
+            states = self.tasks.states.values()
+            kept = (s.container_id for s in states if s.is_kept and not s.is_started_by_user)
             self._parts.runtime.set_kept_containers(frozenset(kept))
 
     async def _publish_stored_endpoints(self) -> None:

@@ -132,6 +132,7 @@ class ContainerTracker:
         fenced_ids = await write_leases.filter_stopped(
             [container.container_id for container in newest.values()]
         )
+        stopped_ids = {key for key, item in newest.items() if await self._was_stopped(key, item)}
         now, hide_in_check = self._tasks.now(), self._agent.steps.secrets.hide_in_check
         for task_id in {*self._tasks.states, *newest}:
             known = self._tasks.states.get(task_id)
@@ -153,6 +154,7 @@ class ContainerTracker:
                     is_reboot=is_reboot,
                     has_lapsed=self._agent.has_lease_expired(task_id),
                     is_fenced=container is not None and container.container_id in fenced_ids,
+                    is_stopped_by_user=task_id in stopped_ids,
                 )
             assert state is not None, task_id
             if known is None:
@@ -166,6 +168,13 @@ class ContainerTracker:
                 await network.adopt_addresses(task_id, state.address, state.address6)
         count = sum(bool(state.container_id) for state in self._tasks.states.values())
         self._log.info("containers adopted", count=count)
+
+    async def _was_stopped(self, task_id: TaskId, container: Container) -> bool:
+        """Return whether `docker stop` has ended a task's container while no daemon ran."""
+        state = self._tasks.states.get(task_id)
+        if state is None or state.state is not AttemptState.RUNNING or container.is_alive:
+            return False
+        return await self._agent.steps.was_stopped_by_user(state, container)
 
     def _filter_task_containers(self, containers: Iterable[Container]) -> list[Container]:
         """Return the containers that belong to tasks; log each of the others once."""
@@ -232,8 +241,8 @@ class ContainerTracker:
             ):
                 # A user ran `docker restart`.
                 self.forget_exit(event.container_id)
-            elif event.kind is RuntimeEventKind.STARTED and event.identity is not None:
-                self._wake_if_kept(event.identity.task_id)
+            if event.kind is RuntimeEventKind.STARTED and event.identity is not None:
+                self._wake_if_finished(event.identity.task_id)
             elif event.kind is RuntimeEventKind.HEALTH:
                 container = await self._inspect_briefly(event.container_id)
                 if container is not None:
@@ -259,9 +268,9 @@ class ContainerTracker:
         if self.may_restart_by_exited_id.pop(container_id, None) is not None:
             self._tasks.changed.notify()
 
-    def _wake_if_kept(self, task_id: TaskId) -> None:
-        """Have a running container stopped if its task is kept: the leader knows of no user."""
-        if (state := self._tasks.states.get(task_id)) is not None and state.is_kept:
+    def _wake_if_finished(self, task_id: TaskId) -> None:
+        """Have the runner of an ended task decide about its container, which a user has started."""
+        if (state := self._tasks.states.get(task_id)) is not None and state.is_finished:
             self._wake_runner(task_id)
 
     def _apply_container_health(self, container: Container) -> None:
@@ -339,7 +348,7 @@ class ContainerTracker:
             assert identity is not None, container
             state = self._tasks.states.get(identity.task_id)
             if container.is_alive:
-                self._wake_if_kept(identity.task_id)
+                self._wake_if_finished(identity.task_id)
             # A new container inherits anonymous volumes from the one before it.
             if state and identity.attempt < state.container_number - (not state.container_id):
                 self._agent.steps.start_removal(container)

@@ -665,6 +665,14 @@ class Runtime(Protocol):
         """
         ...
 
+    async def was_stopped(self, exited: Container) -> bool:
+        """Return whether `docker stop` or `docker restart` has ended a container's last run.
+
+        A signal alone does not count, and an engine forgets this when it restarts. After a signal
+        this waits for at most 0.5 s, because the engine records a stop after the container's end.
+        """
+        ...
+
     async def was_oom_killed(self, container_id: str) -> bool:
         """Return whether the kernel has killed a process of an ended container for memory.
 

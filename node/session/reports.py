@@ -139,6 +139,7 @@ class StatusReporter:
     async def _report_attempts(self, send: SendToLeader) -> None:
         tasks = self._agent.tasks
         sent: dict[TaskId, AttemptReport] | None = None
+        sent_started: tuple[TaskId, ...] = ()
         number = -1
         while True:
             number = await tasks.reports_changed.wait(number)
@@ -150,9 +151,10 @@ class StatusReporter:
             before = sent or {}
             changed = [r for task_id, r in current.items() if before.get(task_id) != r]
             forgotten = sorted(before.keys() - current.keys())
-            if sent is None or changed or forgotten:
+            started = tasks.list_started_kept_tasks()
+            if sent is None or changed or forgotten or started != sent_started:
                 await send(self._build_attempt_reports(sent is None, changed, forgotten))
-            sent = current
+            sent, sent_started = current, started
             await self._clock.sleep(ATTEMPT_REPORT_DEBOUNCE_S)
 
     def _adapt_to_leader(self, report: AttemptReport) -> AttemptReport:
@@ -173,8 +175,10 @@ class StatusReporter:
         pulls = tuple(
             to_pull_progress_message(*pull) for pull in self._agent.pull_progress_by_image.items()
         )
-        sent_unix_s = self._clock.unix_s()
-        return AttemptReports(is_complete, tuple(attempts), tuple(forgotten), pulls, sent_unix_s)
+        now_unix_s, started = self._clock.unix_s(), self._agent.tasks.list_started_kept_tasks()
+        return AttemptReports(
+            is_complete, tuple(attempts), tuple(forgotten), pulls, now_unix_s, started
+        )
 
     async def _report_pull_progress(self, send: SendToLeader) -> None:
         had_pulls = False

@@ -275,9 +275,9 @@ ambiguous-files:
 
 create-makes-no-container:
   scope: commands
-  compose: "`create` and `up --no-start` make containers and volumes, and leave a changed service stopped"
-  dray: stores the services as stopped, and makes their containers at their start; updates those that run, and leaves out new jobs and global services
-  reason: a replica has no node before it starts, and a healthy service is not stopped
+  compose: "`create` and `up --no-start` make all containers, and leave a changed service stopped"
+  dray: makes those of services with several replicas or a shared namespace at their start; updates services that run, and leaves out new jobs and global services
+  reason: replicas are spread when they start, and a healthy service is not stopped
   says: created at their first start
 
 scaling-up-updates:

@@ -29,6 +29,7 @@ from dray.scheduler.store.core import (
     alert_records,
     dns_records,
     image_records,
+    kept_records,
     keys,
     records,
     usage_records,
@@ -78,6 +79,7 @@ RECORD_MODULES = [
         alert_records,
         dns_records,
         image_records,
+        kept_records,
         volume_records,
         web_records,
         usage_records,
@@ -179,6 +181,7 @@ def test_record_classes_and_protobuf_messages_have_the_same_names() -> None:
             dns_records,
             image_records,
             usage_records,
+            kept_records,
             volume_records,
             web_records,
         )

@@ -101,7 +101,7 @@ def list_containers(records: Iterable[ServiceRecord], tasks: Sequence[Task]) -> 
             for n in current
         ]
         stopped = 0 if record.spec.dray.schedule else record.stopped_replicas
-        state = "created" if record.revision == 1 else "exited"
+        state = "created" if record.revision == 1 or record.creates_container else "exited"
         containers += [
             Container(record, number, state, by_number.get(number))
             for number in range(1, stopped + 1)

@@ -13,13 +13,14 @@ from dray.cli.base.targets import parse_target
 from dray.errors import InvalidCompose, NotFound, Unimplemented, UsageError
 from dray.model import DependencyCondition, NodeCondition, ProjectSource, ServiceSpec
 from dray.utils.concurrency import run_both
-from dray.views import ChangeKind, GetProjectResponse
+from dray.views import ChangeKind
 from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.cli.workflows.compose.connection import Connection
     from dray.client import Client
     from dray.deploy.run_deployment import RunDeployment
+    from dray.views import GetProjectResponse
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,11 +164,12 @@ def _deploy_dependencies(
     may_update: bool,
 ) -> PreparedRun:
     from dray.compose.variables import is_enabled
-    from dray.deploy.run_overrides import RunOverrides
 
     lists = (args.volumes, args.publish, args.cap_add, args.cap_drop)
     is_tied_here = False
     if any(lists) or args.pull == "never":
+        from dray.deploy.run_overrides import RunOverrides
+
         overrides = RunOverrides(*lists, never_pulls=args.pull == "never")
         is_tied_here = connection.call(partial(deployment.override, overrides=overrides))
     connection.call(deployment.prepare)

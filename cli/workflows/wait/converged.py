@@ -12,10 +12,10 @@ from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import OutputFormat
 from dray.cli.views.changes import ChangesView, change_lines, change_summary_lines
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
-from dray.deploy.rollout.releases import describe_releases
 from dray.deploy.rollout.starts import StartTracker
 from dray.deploy.waiting import (
     describe_failure,
+    fetch_log_tails,
     list_failure_reasons,
     select_awaited_revisions,
     wait_with_timeout,
@@ -81,6 +81,8 @@ async def report_changes_and_wait(
     )
     status = await wait_and_report_outcome(client, context, project, progress, args.timeout)
     if is_release and status is not ExitCode.CONVERGED:
+        from dray.deploy.rollout.releases import describe_releases
+
         for line in describe_releases(project, view.changes, progress.services):
             print(line, file=context.err)
     return status
@@ -98,8 +100,6 @@ async def wait_and_report_outcome(
 ) -> ExitCode:
     """Show the progress of services until they converge, fail or time out."""
     from dray.cli.terminal.progress import progress_display
-    from dray.cli.workflows.diagnostics.output import fetch_failures, print_failures
-    from dray.deploy.waiting import fetch_log_tails
 
     try:
         with progress_display(context, progress) as show:
@@ -108,6 +108,8 @@ async def wait_and_report_outcome(
             for line in progress.warning_lines():
                 context.warn(f"warning: {line}")
             return ExitCode.CONVERGED
+        from dray.cli.workflows.diagnostics.output import fetch_failures, print_failures
+
         blocked = progress.unconverged_services()
         problems = await fetch_failures(client, project, blocked)
         if not can_redraw(context.err):  # a terminal's progress block shows them

@@ -110,8 +110,10 @@ def _describe_unmovable_tasks(slots: Collection[SlotKey]) -> str:
     services = list(dict.fromkeys(f"{slot.project}/{slot.service}" for slot in slots))
     count = "1 task stays" if len(slots) == 1 else f"{len(slots)} tasks stay"
     names = join_truncated(services, _NAMES_SHOWN_MAX)
+    pronoun = "it" if len(slots) == 1 else "them"
     return (
-        f"{count} until another node can take them ({names}); `dray explain {services[0]}` says why"
+        f"{count} until another node can take {pronoun} ({names}); "
+        f"`dray explain {services[0]}` says why"
     )
 
 

@@ -123,7 +123,11 @@ Global___BackupCredentials: _TypeAlias = BackupCredentials  # noqa: Y015
 
 @_typing.final
 class RunHistory(_message.Message):
-    """The results of a recurring operation, such as the backups of one volume."""
+    """python module: dray.views.protected_volumes
+    Defines API responses about the volumes that have backups.
+
+    The results of a recurring operation, such as the backups of one volume.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -187,7 +191,9 @@ Global___TransferProgress: _TypeAlias = TransferProgress  # noqa: Y015
 
 @_typing.final
 class BackupTarget(_message.Message):
-    """A place for backups, and its status.
+    """python module: dray.views.backups
+
+    A place for backups, and its status.
     python: required=name
     """
 
@@ -233,7 +239,9 @@ Global___BackupTarget: _TypeAlias = BackupTarget  # noqa: Y015
 
 @_typing.final
 class ProtectedVolume(_message.Message):
-    """A volume or bind mount that has a backup policy, and its status.
+    """python module: dray.views.protected_volumes
+
+    A volume or bind mount that has a backup policy, and its status.
     python: required=project,volume
     """
 
@@ -313,7 +321,9 @@ Global___ProtectedVolume: _TypeAlias = ProtectedVolume  # noqa: Y015
 
 @_typing.final
 class Backup(_message.Message):
-    """One backup of a volume or of the cluster's state.
+    """python module: dray.views.backups
+
+    One backup of a volume or of the cluster's state.
     python: required=backup_id
     """
 

@@ -146,7 +146,7 @@ class _ChangeKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ChangeKind
     """The service or part is not in the file any more and stays."""
 
 class ChangeKind(_ChangeKind, metaclass=_ChangeKindEnumTypeWrapper):
-    """python module: dray.views.projects
+    """python module: dray.views.deployments
 
     What happened to a service or part of a project.
     """
@@ -605,8 +605,8 @@ Global___RebootPhase: _TypeAlias = RebootPhase  # noqa: Y015
 
 @_typing.final
 class GetClusterInfoRequest(_message.Message):
-    """python module: dray.views.status
-    Defines API responses about cluster status: the leader, schedulers, etcd and node counts.
+    """python module: dray.views.cluster_info
+    Defines the API's response about the cluster's identity and settings.
 
     Asks which cluster this is.
     """
@@ -679,7 +679,11 @@ Global___GetClusterInfoResponse: _TypeAlias = GetClusterInfoResponse  # noqa: Y0
 
 @_typing.final
 class GetStatusRequest(_message.Message):
-    """Asks how the cluster is."""
+    """python module: dray.views.status
+    Defines API responses about cluster status: the leader, schedulers, etcd and node counts.
+
+    Asks how the cluster is.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1204,8 +1208,8 @@ Global___RotateGossipKeyResponse: _TypeAlias = RotateGossipKeyResponse  # noqa: 
 
 @_typing.final
 class ApplyProjectRequest(_message.Message):
-    """python module: dray.views.projects
-    Defines API responses about projects, services, rollouts and deployment plans.
+    """python module: dray.views.deployments
+    Defines the API's response to a deployment: its changes and its plan.
 
     Asks for a project to be as given.
     """
@@ -1817,7 +1821,11 @@ Global___PlannedAction: _TypeAlias = PlannedAction  # noqa: Y015
 
 @_typing.final
 class GetProjectRequest(_message.Message):
-    """Asks for one project."""
+    """python module: dray.views.project_summaries
+    Defines API responses that describe projects.
+
+    Asks for one project.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1927,7 +1935,11 @@ Global___GetProjectResponse: _TypeAlias = GetProjectResponse  # noqa: Y015
 
 @_typing.final
 class GetLargeProjectRequest(_message.Message):
-    """Asks for one project, whatever its size. It came with wire_minor 2."""
+    """python module: dray.views.projects
+    Defines API responses about changes of projects, and about their history.
+
+    Asks for one project, whatever its size. It came with wire_minor 2.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2046,7 +2058,9 @@ Global___GetConfigResponse: _TypeAlias = GetConfigResponse  # noqa: Y015
 
 @_typing.final
 class Project(_message.Message):
-    """A project at a glance.
+    """python module: dray.views.project_summaries
+
+    A project at a glance.
     python: required=name
     """
 
@@ -2174,7 +2188,10 @@ Global___ListProjectsResponse: _TypeAlias = ListProjectsResponse  # noqa: Y015
 
 @_typing.final
 class RemoveProjectRequest(_message.Message):
-    """Asks for the end of a project."""
+    """python module: dray.views.projects
+
+    Asks for the end of a project.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2378,7 +2395,11 @@ Global___TearDownProjectResponse: _TypeAlias = TearDownProjectResponse  # noqa: 
 
 @_typing.final
 class GetServiceRequest(_message.Message):
-    """Asks for one service."""
+    """python module: dray.views.services
+    Defines API responses about services and their rollouts.
+
+    Asks for one service.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2761,7 +2782,10 @@ Global___ListServicesResponse: _TypeAlias = ListServicesResponse  # noqa: Y015
 
 @_typing.final
 class ScaleServicesRequest(_message.Message):
-    """Asks for other numbers of replicas."""
+    """python module: dray.views.projects
+
+    Asks for other numbers of replicas.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2917,7 +2941,11 @@ Global___DatabaseLoss: _TypeAlias = DatabaseLoss  # noqa: Y015
 
 @_typing.final
 class RestartServicesRequest(_message.Message):
-    """Asks for new tasks of the same spec."""
+    """python module: dray.views.runs
+    Defines API messages for starting and stopping one-off runs.
+
+    Asks for new tasks of the same spec.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2965,11 +2993,7 @@ Global___RestartServicesRequest: _TypeAlias = RestartServicesRequest  # noqa: Y0
 
 @_typing.final
 class RunServiceRequest(_message.Message):
-    """python module: dray.views.jobs
-    Defines API responses about jobs and their runs.
-
-    Asks for a run of a job, or of a service once more.
-    """
+    """Asks for a run of a job, or of a service once more."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3211,7 +3235,11 @@ Global___StopRunResponse: _TypeAlias = StopRunResponse  # noqa: Y015
 
 @_typing.final
 class ListJobsRequest(_message.Message):
-    """Asks for jobs."""
+    """python module: dray.views.jobs
+    Defines API responses about jobs and their runs.
+
+    Asks for jobs.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4683,7 +4711,7 @@ Global___ScalingWish: _TypeAlias = ScalingWish  # noqa: Y015
 
 @_typing.final
 class PendingExplanation(_message.Message):
-    """python module: dray.views.projects
+    """python module: dray.views.deployments
 
     Why slots are pending.
     """
@@ -5186,6 +5214,7 @@ Global___ListTasksResponse: _TypeAlias = ListTasksResponse  # noqa: Y015
 @_typing.final
 class GetNodeRequest(_message.Message):
     """python module: dray.views.nodes
+    Defines API responses about changes of nodes, gossip membership and rebalancing.
 
     Asks for one node.
     """
@@ -5268,7 +5297,10 @@ Global___GetNodeResponse: _TypeAlias = GetNodeResponse  # noqa: Y015
 
 @_typing.final
 class Node(_message.Message):
-    """A node's record and status.
+    """python module: dray.views.node_summaries
+    Defines the API's response that lists nodes.
+
+    A node's record and status.
     python: required=record,condition
     """
 
@@ -5414,7 +5446,10 @@ Global___ListNodesResponse: _TypeAlias = ListNodesResponse  # noqa: Y015
 
 @_typing.final
 class UpdateNodeRequest(_message.Message):
-    """Asks for a change of a node's registry entry. What is absent stays."""
+    """python module: dray.views.nodes
+
+    Asks for a change of a node's registry entry. What is absent stays.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6402,6 +6437,7 @@ Global___ObjectChange: _TypeAlias = ObjectChange  # noqa: Y015
 @_typing.final
 class ExplainDnsRequest(_message.Message):
     """python module: dray.views.streams
+    Defines API messages for file copies, port forwarding and DNS diagnostics.
 
     Asks what a node's DNS answers.
     """
@@ -6472,7 +6508,11 @@ Global___ExplainDnsResponse: _TypeAlias = ExplainDnsResponse  # noqa: Y015
 
 @_typing.final
 class StreamLogsRequest(_message.Message):
-    """Asks for log lines."""
+    """python module: dray.views.logs
+    Defines API messages for reading logs.
+
+    Asks for log lines.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6549,7 +6589,10 @@ Global___StreamLogsResponse: _TypeAlias = StreamLogsResponse  # noqa: Y015
 
 @_typing.final
 class ExecRequest(_message.Message):
-    """One message of the user to a command."""
+    """python module: dray.views.streams
+
+    One message of the user to a command.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6837,7 +6880,11 @@ Global___CopyToTaskResponse: _TypeAlias = CopyToTaskResponse  # noqa: Y015
 
 @_typing.final
 class CopyFromTaskRequest(_message.Message):
-    """Asks for a path of a container."""
+    """python module: dray.views.images
+    Defines API messages for uploading and pulling images on nodes.
+
+    Asks for a path of a container.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6897,10 +6944,7 @@ Global___CopyFromTaskResponse: _TypeAlias = CopyFromTaskResponse  # noqa: Y015
 
 @_typing.final
 class LoadImageRequest(_message.Message):
-    """python module: dray.views.images
-
-    One message of an image that goes to a node.
-    """
+    """One message of an image that goes to a node."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7092,7 +7136,11 @@ Global___FetchImageResponse: _TypeAlias = FetchImageResponse  # noqa: Y015
 
 @_typing.final
 class InspectImagesRequest(_message.Message):
-    """Asks a node about images."""
+    """python module: dray.views.image_lookups
+    Defines API messages for inspecting images on nodes.
+
+    Asks a node about images.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8021,7 +8069,8 @@ Global___PreviewDrainFilesResponse: _TypeAlias = PreviewDrainFilesResponse  # no
 
 @_typing.final
 class LocateDirectoriesRequest(_message.Message):
-    """python module: dray.views.directories
+    """python module: dray.views.directory_locations
+    Defines API responses about where the data of local directories is.
 
     Asks where the data of a project's local directories is.
     """
@@ -8124,7 +8173,11 @@ Global___LocateDirectoriesResponse: _TypeAlias = LocateDirectoriesResponse  # no
 
 @_typing.final
 class SendDirectoryRequest(_message.Message):
-    """A piece of an upload."""
+    """python module: dray.views.directories
+    Defines API messages for the local directories of projects.
+
+    A piece of an upload.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -11773,7 +11826,10 @@ Global___BackUpClusterResponse: _TypeAlias = BackUpClusterResponse  # noqa: Y015
 
 @_typing.final
 class ListProtectedVolumesRequest(_message.Message):
-    """Asks for the volumes that have a backup policy."""
+    """python module: dray.views.protected_volumes
+
+    Asks for the volumes that have a backup policy.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -11847,7 +11903,10 @@ Global___ListProtectedVolumesResponse: _TypeAlias = ListProtectedVolumesResponse
 
 @_typing.final
 class ListBackupsRequest(_message.Message):
-    """Asks a backup target for the backups of a project's volumes."""
+    """python module: dray.views.backups
+
+    Asks a backup target for the backups of a project's volumes.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -13571,7 +13630,11 @@ Global___Diagnosis: _TypeAlias = Diagnosis  # noqa: Y015
 
 @_typing.final
 class AlertTarget(_message.Message):
-    """A URL that is notified of problems. The URL is a secret, and is never returned."""
+    """python module: dray.views.alert_targets
+    Defines the URLs that are notified of problems.
+
+    A URL that is notified of problems. The URL is a secret, and is never returned.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -13619,7 +13682,10 @@ Global___AlertTarget: _TypeAlias = AlertTarget  # noqa: Y015
 
 @_typing.final
 class Silence(_message.Message):
-    """Keeps problems out of alerts for a time. With neither project nor node, it covers all."""
+    """python module: dray.views.problems
+
+    Keeps problems out of alerts for a time. With neither project nor node, it covers all.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -52,7 +52,6 @@ class _DirectoryActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Direc
 
 class DirectoryAction(_DirectoryAction, metaclass=_DirectoryActionEnumTypeWrapper):
     """python module: dray.views.directories
-    Defines API messages for the local directories of projects.
 
     What a node does with a version of a local directory.
     """
@@ -195,7 +194,10 @@ Global___DirectoryCommand: _TypeAlias = DirectoryCommand  # noqa: Y015
 
 @_typing.final
 class MirrorState(_message.Message):
-    """A version of a server's directory."""
+    """python module: dray.views.directory_locations
+
+    A version of a server's directory.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -555,6 +555,7 @@ class AttemptReports(_message.Message):
     FORGOTTEN_TASKS_FIELD_NUMBER: _builtins.int
     PULLS_FIELD_NUMBER: _builtins.int
     SENT_UNIX_S_FIELD_NUMBER: _builtins.int
+    STARTED_KEPT_TASKS_FIELD_NUMBER: _builtins.int
     is_complete: _builtins.bool
     """The list is complete; else it holds what changed since the last report of this stream."""
     sent_unix_s: _builtins.float
@@ -578,6 +579,12 @@ class AttemptReports(_message.Message):
         there are some, sent at least once a second.
         """
 
+    @_builtins.property
+    def started_kept_tasks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """All kept tasks whose containers a user has started with `docker start`.
+        python: type=TaskId
+        """
+
     def __init__(
         self,
         *,
@@ -586,10 +593,11 @@ class AttemptReports(_message.Message):
         forgotten_tasks: _abc.Iterable[_builtins.bytes] | None = ...,
         pulls: _abc.Iterable[Global___PullProgress] | None = ...,
         sent_unix_s: _builtins.float = ...,
+        started_kept_tasks: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempts", b"attempts", "forgotten_tasks", b"forgotten_tasks", "is_complete", b"is_complete", "pulls", b"pulls", "sent_unix_s", b"sent_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempts", b"attempts", "forgotten_tasks", b"forgotten_tasks", "is_complete", b"is_complete", "pulls", b"pulls", "sent_unix_s", b"sent_unix_s", "started_kept_tasks", b"started_kept_tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1108,7 +1116,6 @@ Global___OrphanReport: _TypeAlias = OrphanReport  # noqa: Y015
 @_typing.final
 class Orphan(_message.Message):
     """python module: dray.views.nodes
-    Defines API responses about nodes, gossip membership and rebalancing.
 
     A container that belongs to no assignment: its task, slot and newest attempt.
     python: required=task_id
@@ -3304,7 +3311,7 @@ Global___RelayHello: _TypeAlias = RelayHello  # noqa: Y015
 
 @_typing.final
 class LogLines(_message.Message):
-    """python module: dray.views.streams
+    """python module: dray.views.logs
 
     Lines of one message.
     """

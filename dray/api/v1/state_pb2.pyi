@@ -989,6 +989,7 @@ class TaskSpecEntry(_message.Message):
     EXPECTED_PORTS_FIELD_NUMBER: _builtins.int
     KEEPS_CONTAINER_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
+    CREATES_CONTAINER_FIELD_NUMBER: _builtins.int
     service_revision: _builtins.int
     """Number of the revision, from 1."""
     is_job: _builtins.bool
@@ -1019,6 +1020,8 @@ class TaskSpecEntry(_message.Message):
     """
     keeps_container: _builtins.bool
     """A task starts its container again, rather than a new one. From `wire_minor` 19 on."""
+    creates_container: _builtins.bool
+    """A task that arrives with `stop` gets its container, which is not started."""
     @_builtins.property
     def service(self) -> Global___ServiceKey:
         """The service."""
@@ -1079,10 +1082,11 @@ class TaskSpecEntry(_message.Message):
         expected_ports: Global___ExpectedPorts | None = ...,
         keeps_container: _builtins.bool = ...,
         files: _abc.Iterable[Global___ContentRef] | None = ...,
+        creates_container: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "confinement", b"confinement", "expected_ports", b"expected_ports", "on_unhealthy", b"on_unhealthy", "service", b"service", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "expected_ports", b"expected_ports", "files", b"files", "has_ingress", b"has_ingress", "is_attached", b"is_attached", "is_global", b"is_global", "is_job", b"is_job", "keeps_container", b"keeps_container", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "route_ports", b"route_ports", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "creates_container", b"creates_container", "depends_on", b"depends_on", "expected_ports", b"expected_ports", "files", b"files", "has_ingress", b"has_ingress", "is_attached", b"is_attached", "is_global", b"is_global", "is_job", b"is_job", "keeps_container", b"keeps_container", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "route_ports", b"route_ports", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__on_unhealthy: _TypeAlias = _typing.Literal["on_unhealthy"]  # noqa: Y015
     _WhichOneofArgType__on_unhealthy: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy"]  # noqa: Y015
@@ -1185,6 +1189,7 @@ class Assignment(_message.Message):
     TASKS_FIELD_NUMBER: _builtins.int
     SPECS_FIELD_NUMBER: _builtins.int
     KEPT_TASK_IDS_FIELD_NUMBER: _builtins.int
+    STARTABLE_TASK_IDS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The id of the cluster that the assignment belongs to."""
     node_id: _builtins.bytes
@@ -1209,6 +1214,10 @@ class Assignment(_message.Message):
         `wire_minor` 19 on.
         """
 
+    @_builtins.property
+    def startable_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The kept tasks whose containers may run if a user starts them with `docker start`. Sorted."""
+
     def __init__(
         self,
         *,
@@ -1219,10 +1228,11 @@ class Assignment(_message.Message):
         tasks: _abc.Iterable[Global___TaskAssignment] | None = ...,
         specs: _abc.Iterable[Global___TaskSpecEntry] | None = ...,
         kept_task_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        startable_task_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "epoch", b"epoch", "kept_task_ids", b"kept_task_ids", "mod_revision", b"mod_revision", "node_id", b"node_id", "specs", b"specs", "tasks", b"tasks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "epoch", b"epoch", "kept_task_ids", b"kept_task_ids", "mod_revision", b"mod_revision", "node_id", b"node_id", "specs", b"specs", "startable_task_ids", b"startable_task_ids", "tasks", b"tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2514,6 +2524,7 @@ class ServiceRecord(_message.Message):
     RESTARTED_REVISION_FIELD_NUMBER: _builtins.int
     SKIPS_COMPARISON_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
+    CREATES_CONTAINER_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -2542,6 +2553,8 @@ class ServiceRecord(_message.Message):
     """Tasks of revisions before this one stop, and start again in their containers; 0: none do."""
     skips_comparison: _builtins.bool
     """The update to it is not compared with the old revision's requests."""
+    creates_container: _builtins.bool
+    """The service is stopped, but its replica gets a container, as with `dray create`."""
     @_builtins.property
     def spec(self) -> _spec_pb2.ServiceSpec:
         """What was asked."""
@@ -2590,10 +2603,11 @@ class ServiceRecord(_message.Message):
         restarted_revision: _builtins.int = ...,
         skips_comparison: _builtins.bool = ...,
         files: _abc.Iterable[Global___ContentRef] | None = ...,
+        creates_container: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "files", b"files", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "skips_comparison", b"skips_comparison", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "creates_container", b"creates_container", "files", b"files", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "skips_comparison", b"skips_comparison", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -54,8 +54,8 @@ Global___LogStream: _TypeAlias = LogStream  # noqa: Y015
 
 @_typing.final
 class TaskTarget(_message.Message):
-    """python module: dray.views.streams
-    Defines API messages for logs, exec, file copies, port forwarding and DNS diagnostics.
+    """python module: dray.views.exec
+    Defines API messages for commands in containers.
 
     Selects a running container by task id, or by service and slot (0: the lowest running).
 
@@ -96,7 +96,9 @@ Global___TaskTarget: _TypeAlias = TaskTarget  # noqa: Y015
 
 @_typing.final
 class LogQuery(_message.Message):
-    """A query for log lines.
+    """python module: dray.views.logs
+
+    A query for log lines.
     python: required=project
     """
 
@@ -337,7 +339,9 @@ Global___LogNotice: _TypeAlias = LogNotice  # noqa: Y015
 
 @_typing.final
 class ExecStart(_message.Message):
-    """Begins a command in a running container.
+    """python module: dray.views.exec
+
+    Begins a command in a running container.
     python: required=target
     """
 
@@ -528,7 +532,9 @@ Global___ExecOutput: _TypeAlias = ExecOutput  # noqa: Y015
 
 @_typing.final
 class CopyOptions(_message.Message):
-    """What is copied into or out of a container. The content travels as a tar archive, in pieces of at
+    """python module: dray.views.streams
+
+    What is copied into or out of a container. The content travels as a tar archive, in pieces of at
     most 64 KiB.
     python: required=target
     """
@@ -672,7 +678,6 @@ Global___PortTarget: _TypeAlias = PortTarget  # noqa: Y015
 @_typing.final
 class ImageIdentity(_message.Message):
     """python module: dray.views.images
-    Defines API messages for uploading, pulling and inspecting images on nodes.
 
     Which image an archive holds.
     python: required=reference,image_id
@@ -744,7 +749,9 @@ Global___ImageLayers: _TypeAlias = ImageLayers  # noqa: Y015
 
 @_typing.final
 class ImageLookup(_message.Message):
-    """An image to look up, without pulling it.
+    """python module: dray.views.image_lookups
+
+    An image to look up, without pulling it.
     python: required=reference
     """
 
@@ -888,7 +895,11 @@ Global___ImageInfo: _TypeAlias = ImageInfo  # noqa: Y015
 
 @_typing.final
 class ImageConfig(_message.Message):
-    """What the containers of an image inherit from it, as far as reverse proxies read it."""
+    """python module: dray.views.image_configs
+    Defines the settings that an image gives its containers.
+
+    What the containers of an image inherit from it, as far as reverse proxies read it.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -918,7 +929,9 @@ Global___ImageConfig: _TypeAlias = ImageConfig  # noqa: Y015
 
 @_typing.final
 class ImageFetch(_message.Message):
-    """An image that a node should pull, unless it already has it.
+    """python module: dray.views.images
+
+    An image that a node should pull, unless it already has it.
     python: required=reference
     """
 

@@ -14,7 +14,6 @@ from typing import Final
 
 from dray.compose.parse.tree import SourceMark
 from dray.compose.types import Problem
-from dray.utils.secret_text import hide_value
 
 _SECRET_NAME_PATTERN: Final = re.compile(
     r"PASS|SECRET|TOKEN|KEY|CREDENTIAL|(^|_)PW($|_)", re.IGNORECASE
@@ -80,6 +79,8 @@ def _hide_literal_secrets(problem: Problem, variables: Sequence[str]) -> Problem
 
     def hide(match: re.Match[str]) -> str:
         quote, value, ellipsis = match.groups()
+        from dray.utils.secret_text import hide_value
+
         shown = hide_value(named[1] if named else "", value)
         lost = [text for text in variables if text in value and text not in shown]
         return f"{quote}{shown}{ellipsis}{quote}" + f" (with {', '.join(lost)})" * bool(lost)

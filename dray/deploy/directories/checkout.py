@@ -42,7 +42,6 @@ from dray.deploy.directories.versions import (
     attach_versions,
     list_tree_digests,
 )
-from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import FailedPrecondition
 from dray.model import (
     GLOBAL_KINDS,
@@ -174,6 +173,8 @@ class CheckoutDirectories:
         is_dry_run = self._options.dry_run
         if not is_dry_run and (claims := self._list_adoptions()):
             await client.locate_directories(self._project, claims)
+        from dray.deploy.images.transfers import TransferDisplay
+
         with TransferDisplay(self._output.err, is_color=self._output.is_color) as display:
             announced = set()
 

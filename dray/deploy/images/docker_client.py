@@ -288,12 +288,13 @@ def list_compose_volumes(project: str) -> frozenset[str]:
 
     The result is empty if the local Docker cannot be queried: this host may be only a client.
     """
+    # The command is faster than the import of the SDK, which a first deployment may not need.
+    command = ("docker", "volume", "ls", "-qf", f"label=com.docker.compose.project={project}")
     try:
-        with _open_engine_session("list the local volumes") as api:
-            listing = api.volumes({"label": f"com.docker.compose.project={project}"})
-    except FailedPrecondition:
+        listing = run_program(command, timeout_s=ENGINE_TIMEOUT_S, check=True)
+    except OSError:  # this host has no Docker that responds
         return frozenset()
-    return frozenset(volume["Name"] for volume in listing.get("Volumes") or ())
+    return frozenset(listing.output.decode(errors="replace").split())
 
 
 def has_docker_command() -> bool:

@@ -31,25 +31,22 @@ from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, Unim
 from dray.images import IMAGES_PER_QUERY_MAX, registry_of
 from dray.model import NodeCondition
 from dray.utils.concurrency import run_both
-from dray.views import (
-    FetchImageResponse,
-    GetProjectResponse,
-    ImageFetch,
-    ImageInfo,
-    ImageLookup,
-    ImageQuery,
-    ListNodesResponse,
-    ListRevisionsResponse,
-    ListTagPinsResponse,
-    ListTasksResponse,
-    SlotState,
-    TagPin,
-)
+from dray.views import ImageInfo, ImageLookup, ImageQuery, SlotState
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dray.model import ImagePin, ProjectSpec, ServiceSpec
+    from dray.views import (
+        FetchImageResponse,
+        GetProjectResponse,
+        ImageFetch,
+        ListNodesResponse,
+        ListRevisionsResponse,
+        ListTagPinsResponse,
+        ListTasksResponse,
+        TagPin,
+    )
 
 
 QUERIED_NODES_MAX: Final = 8  # that are asked for their local images
@@ -454,7 +451,9 @@ class ImageCalls(Protocol):
         """Return all nodes."""
         ...
 
-    async def list_tasks(self, project: str, services: Sequence[str], /) -> ListTasksResponse:
+    async def list_tasks(
+        self, project: str, services: Sequence[str], /, *, with_history: bool = False
+    ) -> ListTasksResponse:
         """Return the tasks of a project's services."""
         ...
 

@@ -20,12 +20,13 @@ from dray.errors import DrayError, ErrorCode, FailedPrecondition, ResourceExhaus
 from dray.images import abbreviate_digests, is_sent, registry_of
 from dray.model import GLOBAL_KINDS, PullPolicy
 from dray.utils.concurrency import gather_or_cancel
-from dray.views import ImageFetch, SlotState
+from dray.views import SlotState
 
 if TYPE_CHECKING:
     from dray.deploy.images.image_pins import ImageCalls
     from dray.deploy.options import DeployOutput
     from dray.model import ProjectSpec, ServiceSpec
+    from dray.views import ImageFetch
 
 
 CONCURRENT_PULLS_MAX: Final = 4  # images at the same time, and nodes that fetch one of them
@@ -151,6 +152,8 @@ async def _find_pending_pulls(
             key = image.reference, image.platform
             services.setdefault(key, task.slot.service)
             nodes.setdefault(key, set()).add(task.node_name)
+    from dray.views import ImageFetch
+
     return [
         PendingPull(
             ImageFetch(reference, platform, credentials.get(registry_of(reference), b"")),

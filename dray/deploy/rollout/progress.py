@@ -366,11 +366,16 @@ class RolloutTracker:
             for name in sorted(self._awaited_revisions)
             if name in self._services
             for problem in (
-                *self._services[name].problems,
+                *self._list_lasting_problems(name),
                 *self._crash_tracker.restart_warnings(name),
                 *self._rollback_warnings(name),
             )
         ]
+
+    def _list_lasting_problems(self, name: str) -> tuple[str, ...]:
+        """Return a service's problems, except that a container which has started is not ready."""
+        expected = self._starts.list_unready_reasons(name) if self._starts else set()
+        return tuple(text for text in self._services[name].problems if text not in expected)
 
     def _rollback_warnings(self, name: str) -> tuple[str, ...]:
         service = self._services[name]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
-from dray.model import AttemptState, DependencyCondition
+from dray.model import AttemptState, DependencyCondition, Health
 from dray.views import RolloutState, SlotState
 
 if TYPE_CHECKING:
@@ -74,6 +74,15 @@ class StartTracker:
             and not self._is_updating(service)
             and _list_conditions(name, awaited) <= {DependencyCondition.STARTED}
         )
+
+    def list_unready_reasons(self, name: str) -> set[str]:
+        """Return the reasons of a service's tasks that run, and are not ready yet."""
+        return {
+            task.reason
+            for task in self._list(name)
+            if task.state is SlotState.RUNNING and not task.is_crash_looping
+            if task.observed is not None and task.observed.health is Health.STARTING
+        }
 
     def _list(self, name: str) -> Iterable[Task]:
         return self._tasks.get(name, {}).values()

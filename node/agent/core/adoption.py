@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.compose_names import format_compose_name
-from dray.model import AttemptState, Health
+from dray.model import AttemptState, Health, RestartCondition
 from dray.names import TaskId, is_id
 from dray.node.agent.core.container_request import format_attempt_container_name
 from dray.node.agent.core.stop_gate import RestartRules
@@ -91,6 +91,7 @@ def adopt_task(
     is_reboot: bool,
     has_lapsed: bool = False,
     is_fenced: bool = False,
+    is_stopped_by_user: bool = False,
 ) -> TaskState | None:
     """Return a task's current state, or None if it has no stored state and no container.
 
@@ -100,9 +101,13 @@ def adopt_task(
         is_reboot: Whether the host has rebooted since the state was written.
         has_lapsed: Whether it is a singleton whose lease has expired meanwhile.
         is_fenced: Whether the container was stopped because a volume's write lease expired.
+        is_stopped_by_user: Whether `docker stop` has ended the container meanwhile.
     """
     if state is None:
         return None if container is None else _state_from_container(container, now)
+    is_always = rules.restart.condition is RestartCondition.ANY
+    if is_reboot and is_always and state.is_stopped_by_user and state.is_wanted:  # as in Docker
+        state = replace(state, next_attempt_unix_s=now.unix_s, is_stopped_by_user=False)
     state = rebase_monotonic_times(state, now)
     if container is not None and is_from_later_attempt(container, state):
         state = replace(
@@ -123,6 +128,7 @@ def adopt_task(
             make_exit_event(container, is_reboot=is_reboot),
             has_lease_expired=has_lapsed,
             is_fenced=is_fenced,
+            is_stopped_by_user=is_stopped_by_user,
         )
         return apply_event(replace(state, container_id=container.container_id), ended, rules, now)
     return _adopt_live_container(state, container, rules, now)

@@ -155,6 +155,7 @@ def validate_assignment(
         assignment.tasks,
         tuple(known[key] for key in needed),
         assignment.kept_task_ids,
+        assignment.startable_task_ids,
     )
     return AssignedTasks(complete, {parts.project: parts for parts in projects})
 
@@ -343,7 +344,7 @@ def find_unmet_dependency(
     """
     for dependency in dependencies:
         states = local.get(ServiceKey(project, dependency.service), [])
-        states = [state for state in states if state.is_wanted]
+        states = [state for state in states if state.is_wanted and not state.is_stopped_by_user]
         if not dependency.required and any(map(_has_ended_or_failed, states)):
             continue
         if states and not any(_is_condition_met(dependency.condition, state) for state in states):

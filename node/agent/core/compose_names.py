@@ -23,3 +23,13 @@ def is_referred_to(container: Container, reference: str, work: AttemptSpec) -> b
     name = find_compose_name(work.task.slot, work.spec_entry, work.project_parts)
     is_renamed = container.identity == work.identity and container.name == name
     return is_renamed and reference == format_container_name(work)
+
+
+def follows_engine_commands(work: AttemptSpec) -> bool:
+    """Return whether `docker stop` and `docker start` stop and start a task, as under Compose.
+
+    A singleton's container may run only with a lease, which `docker start` does not ask for.
+    """
+    entry = work.spec_entry
+    has_name = bool(find_compose_name(work.task.slot, entry, work.project_parts))
+    return has_name and entry.keeps_container and not entry.singleton

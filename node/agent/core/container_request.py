@@ -398,3 +398,9 @@ def expand_placeholders(work: AttemptSpec, values: PlaceholderValues) -> Attempt
     )
     entry = replace(work.spec_entry, template=replace(template, container=container))
     return replace(work, spec_entry=entry, project_parts=parts)
+
+
+def is_set_member(work: AttemptSpec) -> bool:
+    """Return whether an attempt's service is a member of a set."""
+    service = work.task.slot.service
+    return any(member.service == service for member in work.project_parts.member_services)

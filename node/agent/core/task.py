@@ -64,6 +64,8 @@ class TaskState:
         log_starts_unix_s: Where the previous and the latest run begin in its container's log.
         has_run_well: Its container has had a run that went well, and that has ended.
         is_kept: It is not assigned, and its stopped container waits for it to be assigned again.
+        is_stopped_by_user: `docker stop` has ended it, so its restart policy does not apply.
+        is_started_by_user: `docker start` has started its container, so no step does that again.
     """
 
     task_id: TaskId
@@ -99,6 +101,8 @@ class TaskState:
     log_starts_unix_s: tuple[float, float] = (0.0, 0.0)
     has_run_well: bool = False
     is_kept: bool = False
+    is_stopped_by_user: bool = False
+    is_started_by_user: bool = False
 
     @property
     def container_number(self) -> int:

@@ -88,6 +88,11 @@ class HookFailed:
 
 
 @dataclass(frozen=True, slots=True)
+class StartedByUser:
+    """`docker start` has started the container of a task that had ended."""
+
+
+@dataclass(frozen=True, slots=True)
 class ContainerExited:
     """The container exited without being told to stop.
 
@@ -104,6 +109,7 @@ class ContainerExited:
         is_over_limit: A kill for memory was due to its own limit, rather than to a full node.
         is_engine_restart: A restart of the Docker Engine ended it; not a failure either.
         is_namespace_lost: It was killed with the PID namespace that it shares; nor is that one.
+        is_stopped_by_user: `docker stop` has ended it.
     """
 
     exit_code: int | None
@@ -117,6 +123,7 @@ class ContainerExited:
     is_over_limit: bool = False
     is_engine_restart: bool = False
     is_namespace_lost: bool = False
+    is_stopped_by_user: bool = False
 
     @property
     def is_interruption(self) -> bool:
@@ -213,6 +220,7 @@ TaskEvent: TypeAlias = (
     | ContainerDiscarded
     | ContainerStarted
     | HookFailed
+    | StartedByUser
     | ContainerExited
     | ContainerGone
     | HealthObserved
@@ -236,6 +244,8 @@ def format_exit_reason(event: ContainerExited) -> str:
 
 
 def _describe_exit(event: ContainerExited) -> str:
+    if event.is_stopped_by_user:
+        return "it was stopped with `docker stop`; `docker start` or `dray start` starts it"
     if event.is_reboot:
         return REASON_BY_CAUSE[StopCause.MACHINE]
     if event.has_lease_expired:

@@ -16,6 +16,8 @@ Rules
   two running containers. Before a refusal ends an attempt, its runner stops what runs of it.
 - The next attempt starts the same container, unless the service says otherwise. CREATING then only
   prepares its volumes, files and address.
+- A task that is not wanted from its beginning goes from STARTING to STOPPED: it only gets a
+  container.
 - An error that Docker reports for this container ends the attempt, with Docker's message as the
   reason. While Docker does not respond, nothing ends: the step is repeated.
 """
@@ -76,6 +78,7 @@ from dray.node.agent.core.task_events import (
     NamespaceReplaced,
     RestartReviewed,
     StartDeadlineExceeded,
+    StartedByUser,
     StepFailed,
     StepRejected,
     TaskEvent,
@@ -125,6 +128,7 @@ def resume_task(state: TaskState, now: ClockReading) -> TaskState:
         address6=state.address6,
         since_unix_s=now.unix_s,
         service_revision=state.service_revision,
+        is_started_by_user=state.is_started_by_user,
     )
     return _pass_on_container(state, fresh, is_reused=True)
 
@@ -205,6 +209,7 @@ def _on_discarded(
         earlier_start_unix_s=0.0,
         log_starts_unix_s=(0.0, 0.0),
         has_run_well=False,
+        is_started_by_user=False,
         interruption=event.reason or state.interruption,
     )
 
@@ -221,6 +226,7 @@ def _on_started(
         health=event.health,
         ports=FIRST_CHECK if rules.may_need_ports and event.health is Health.NONE else NO_CHECK,
         deadline_at_s=None,
+        is_started_by_user=False,
     )
     if event.health is Health.UNHEALTHY:  # while its post_start hooks ran
         return _handle_unhealthy(running, event.check_failure, rules, now)
@@ -369,6 +375,9 @@ def _on_exited(
 ) -> TaskState:
     """End an attempt whose container ended by itself."""
     assert isinstance(event, ContainerExited)
+    if event.is_stopped_by_user:
+        ended = _enter_state(state, _Attempt.FAILED, now, format_exit_reason(event))
+        return replace(ended, exit_code=event.exit_code, is_stopped_by_user=True)
     is_success = event.exit_code == 0 and not event.is_interruption
     to = _Attempt.COMPLETED if is_success else _Attempt.FAILED
     oom_kills_total = state.oom_kills_total + event.oom_killed
@@ -412,7 +421,7 @@ def _on_stopped(
         return _enter_scaled_to_zero(state, now)
     if state.stop_cause in (StopCause.ORDERED, None) or not state.is_wanted:
         stopped = _enter_state(state, _Attempt.STOPPED, now, event.hook_failure)
-        return replace(stopped, deadline_at_s=None)
+        return replace(stopped, deadline_at_s=None, is_started_by_user=False)
     cause = _END_CAUSE_BY_STOP_CAUSE.get(state.stop_cause, EndCause.PROGRAM)
     return _end_attempt(state, _Attempt.FAILED, state.reason, rules, now, cause)
 
@@ -485,6 +494,7 @@ def _end_attempt(
         deadline_at_s=None,
         short_runs_s=runs_s if has_crashed else (),
         interruption=reason[:REASON_LENGTH_MAX] if is_interrupted else "",
+        is_started_by_user=False,
         has_run_well=rules.keeps_container and (state.has_run_well or is_stable),
     )
     if not state.is_wanted:
@@ -535,6 +545,17 @@ def _begin_next_attempt(
     return _pass_on_container(state, fresh, is_reused=rules.keeps_container)
 
 
+def _on_started_by_user(
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> TaskState:
+    """Begin the attempt that takes charge of the running container."""
+    assert isinstance(event, StartedByUser)
+    if not state.is_wanted:
+        return state
+    due = replace(state, next_attempt_unix_s=now.unix_s, failures=0, ends_unix_s=())
+    return replace(_begin_next_attempt(due, WaitElapsed(), rules, now), is_started_by_user=True)
+
+
 def _retry_pull(
     state: TaskState, _event: TaskEvent, rules: RestartRules, now: ClockReading
 ) -> TaskState:
@@ -569,6 +590,7 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _TransitionHandler]] = Ma
         (_Attempt.CREATING, DesiredStateChanged): _on_stop_requested,
         (_Attempt.CREATING, HostShuttingDown): _on_host_shutdown,
         (_Attempt.STARTING, ContainerStarted): _on_started,
+        (_Attempt.STARTING, ContainerStopped): _on_stopped,
         (_Attempt.STARTING, HookFailed): _on_hook_failed,
         (_Attempt.STARTING, HealthObserved): _on_health_observed,
         (_Attempt.STARTING, ContainerExited): _on_exited,
@@ -602,6 +624,8 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _TransitionHandler]] = Ma
         (_Attempt.COMPLETED, WaitElapsed): _begin_next_attempt,
         (_Attempt.FAILED, WaitElapsed): _begin_next_attempt,
         (_Attempt.REJECTED, WaitElapsed): _begin_next_attempt,
+        (_Attempt.COMPLETED, StartedByUser): _on_started_by_user,
+        (_Attempt.FAILED, StartedByUser): _on_started_by_user,
         (_Attempt.REJECTED, ImageSourceChanged): _retry_pull,
     }
 )

@@ -247,6 +247,7 @@ def _task_to_fields(state: TaskState) -> dict[str, Any]:
         "log_starts_unix_s": list(state.log_starts_unix_s),
         "has_run_well": state.has_run_well,
         "is_kept": state.is_kept,
+        "is_stopped_by_user": state.is_stopped_by_user,
         "slot": [slot.project, slot.service, slot.slot],
         "state": state.state.name,
         "stop_cause": None if cause is None else _LEGACY_STOP_CAUSES.get(cause, cause).name,
@@ -305,6 +306,7 @@ def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
         log_starts_unix_s=(previous_unix_s, latest_unix_s),
         has_run_well=bool(fields.get("has_run_well")),
         is_kept=bool(fields.get("is_kept")),
+        is_stopped_by_user=bool(fields.get("is_stopped_by_user")),
     )
     return replace(base, **{name: fields[name] for name in _JSON_NATIVE_FIELDS})
 

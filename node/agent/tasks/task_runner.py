@@ -10,12 +10,14 @@ from dray.daemon.tasks import convert_foreign_cancellation
 from dray.errors import DrayError, InternalError
 from dray.model import AttemptState
 from dray.names import TaskId
+from dray.node.agent.core.compose_names import follows_engine_commands
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.stop_gate import StopCause, decide_stop
 from dray.node.agent.core.task import Command, CommandKind, TaskState, next_command
 from dray.node.agent.core.task_events import (
     DesiredStateChanged,
     StartDeadlineExceeded,
+    StartedByUser,
     StepFailed,
     StepRejected,
     TaskEvent,
@@ -51,6 +53,10 @@ class TaskContext(Protocol):
         """Return whether the leader may assign the task again, so that its container must stay."""
         ...
 
+    def is_startable(self, task_id: TaskId) -> bool:
+        """Return whether a kept task's container may run if a user starts it."""
+        ...
+
     async def wait_until_startable(self, task_id: TaskId) -> None:
         """Wait until an attempt of the task may start: leader known, dependencies met."""
         ...
@@ -82,17 +88,18 @@ class TaskRunner:
         self._context = context
         self._clock = clock
         self._interrupt_scope: asyncio.Timeout | None = None
+        self._is_woken = False  # since the state was last read
 
     def wake(self) -> None:
         """Make the runner reread the task's state after an external change."""
-        # A runner that is not waiting is about to reread the state anyway.
+        self._is_woken = True
         if self._interrupt_scope is not None and not self._interrupt_scope.expired():
             self._interrupt_scope.reschedule(asyncio.get_running_loop().time())
 
     async def run(self) -> None:
         """Execute commands until the task is removed from the table."""
         while (state := self._tasks.states.get(self.task_id)) is not None:
-            current = next_command(state)
+            current, self._is_woken = next_command(state), False
             if current.kind is CommandKind.NONE:
                 if await self._wait_or_remove_finished_task(state):
                     return
@@ -176,7 +183,8 @@ class TaskRunner:
         work = self._context.get_attempt_spec(state)
         match kind:
             case CommandKind.WAIT:
-                if state.state is AttemptState.PENDING:
+                is_to_start = state.is_wanted and not state.is_started_by_user
+                if state.state is AttemptState.PENDING and is_to_start:
                     await self._context.wait_until_startable(self.task_id)
                 return WaitElapsed()
             case CommandKind.PULL:
@@ -213,13 +221,18 @@ class TaskRunner:
             self._tasks.resume(task_id, work.task.service_revision)
             self._tasks.apply_event(task_id, DesiredStateChanged(not work.task.stop))
             return False
-        if context.is_assigned(task_id) or task_id in self._tasks.orphan_ids:
-            await self._wait_until_woken()
-            return False
-        is_kept = context.is_kept(task_id)
+        is_listed = context.is_assigned(task_id) or task_id in self._tasks.orphan_ids
+        is_kept, is_started = context.is_kept(task_id), False
         try:
+            if is_listed:
+                await self._wait_or_follow_start(work, state)
+                return False
             await self._tasks.flush()
-            await (self._steps.keep_task if is_kept else self._steps.clean_up_task)(work, state)
+            if is_kept and context.is_startable(task_id):
+                is_started = state.is_started_by_user or await self._steps.is_running(work, state)
+                await self._steps.keep_task(work, state, may_run=True)
+            else:
+                await (self._steps.keep_task if is_kept else self._steps.clean_up_task)(work, state)
         except InternalError:
             raise
         except DrayError:  # it concerns this task alone, and the node reports what keeps failing
@@ -228,13 +241,22 @@ class TaskRunner:
         if context.is_assigned(task_id) or context.is_kept(task_id) != is_kept:
             return False  # an assignment has arrived meanwhile
         if is_kept:
-            self._tasks.keep(task_id)
+            self._tasks.keep(task_id, is_started_by_user=is_started)
             await self._wait_until_woken()
             return False
         self._tasks.remove(task_id)
         return True
 
+    async def _wait_or_follow_start(self, work: AttemptSpec, state: TaskState) -> None:
+        """Begin an attempt if a user has started an ended task's container; otherwise wait."""
+        may_start = state.is_wanted and follows_engine_commands(work)
+        is_running = may_start and await self._steps.is_running(work, state)
+        if not is_running or self._tasks.apply_event(self.task_id, StartedByUser()).is_finished:
+            await self._wait_until_woken()
+
     async def _wait_until_woken(self) -> None:
+        if self._is_woken:
+            return
         try:
             async with asyncio.timeout(None) as self._interrupt_scope:
                 await asyncio.get_running_loop().create_future()

@@ -29,13 +29,18 @@ from dray.model import (
 from dray.names import ClusterId, TaskId
 from dray.node.agent.core.adoption import explain_foreign_container, make_exit_event
 from dray.node.agent.core.anonymous_volumes import list_pinned_volumes, substitute_anonymous_volumes
-from dray.node.agent.core.compose_names import is_referred_to
+from dray.node.agent.core.compose_names import (
+    find_compose_name,
+    follows_engine_commands,
+    is_referred_to,
+)
 from dray.node.agent.core.container_request import (
     AttemptSpec,
     build_container_request,
     build_placeholder_values,
     expand_placeholders,
     format_container_name,
+    is_set_member,
     list_file_requests,
     list_namespace_providers,
     resolve_non_cluster_network,
@@ -71,6 +76,7 @@ from dray.node.agent.tasks.attach_gate import AttachGate
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.agent.tasks.damaged_containers import DamagedContainers
 from dray.node.agent.tasks.docker_sockets import API_NOT_SERVED_WARNING, DockerSockets
+from dray.node.agent.tasks.draining import ConnectionDrainer
 from dray.node.agent.tasks.images import (
     PeerImageFetcher,
     PlatformChecker,
@@ -79,7 +85,6 @@ from dray.node.agent.tasks.images import (
 from dray.node.agent.tasks.known_secrets import KnownSecrets
 from dray.node.agent.tasks.lifecycle import describe_hook, run_hook, stop_container
 from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
-from dray.node.core.running_requests import has_running_request
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
 from dray.node.resources.memory_kills import MemoryKills
 from dray.node.runtime.core.exits import KILLED_EXIT_CODE, format_log_tail
@@ -109,11 +114,6 @@ from dray.templates.swarm import expand_file_content
 from dray.utils.polling import poll
 from dray.utils.secret_text import hide_in_quotes, hide_known_text, hide_known_values
 
-LAST_REQUESTS_TIMEOUT_S: Final = 2.0
-LAST_REQUESTS_POLL_INTERVAL_S: Final = 0.05  # new clients are waiting meanwhile
-DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
-# The connections of a member's peers never end, and the set may lose another member meanwhile.
-MEMBER_DRAIN_MAX_S: Final = 2.0
 LOG_TAIL_LINES: Final = 60  # an error and its stack
 LOG_TAIL_BYTES_MAX: Final = 16_384
 LOG_TAIL_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
@@ -122,6 +122,8 @@ LOG_TAIL_MARGIN_S: Final = 0.001  # far less than the next start takes
 REMOVAL_WAIT_S: Final = 1.0  # of a restart, for an outdated container: archiving may take longer
 NO_LEASE_REASON: Final = "waits for the leader, which is unreachable: a singleton needs a lease"
 RIVAL_POLL_INTERVAL_S: Final = 2.0  # while another server uses a task's database
+RENAME_TIMEOUT_S: Final = 5.0  # another container may keep the name, which the node reports
+RENAME_POLL_INTERVAL_S: Final = 0.05
 PLATFORM_CRASH_WINDOW_S: Final = 5.0  # a program for another processor fails at once, if it does
 
 VolumePreparer = Callable[
@@ -172,11 +174,6 @@ def _forbid_pull(work: AttemptSpec) -> AttemptSpec:
     image = replace(template.container.image, pull_policy=PullPolicy.NEVER)
     template = replace(template, container=replace(template.container, image=image))
     return replace(work, spec_entry=replace(work.spec_entry, template=template))
-
-
-def _is_set_member(work: AttemptSpec) -> bool:
-    service = work.task.slot.service
-    return any(member.service == service for member in work.project_parts.member_services)
 
 
 class StepContext(Protocol):
@@ -293,6 +290,7 @@ class TaskStepExecutor:
         self._clock = clock
         self._memory_kills = memory_kills or MemoryKills(clock)
         self._damaged = services.damaged
+        self._drainer = ConnectionDrainer(network, clock, lambda: services.drain_deadline_s)
         self._start_refusals: dict[TaskId, tuple[str, ...]] = {}  # in a row, of one container
         self._doomed_ids: set[str] = set()
         self._removals: dict[ContainerIdentity | None, asyncio.Task[TaskEvent | None]] = {}
@@ -565,7 +563,7 @@ class TaskStepExecutor:
         network = resolve_non_cluster_network(work, shared)
         if network is not None:
             return TaskNetworkAttachment(network)
-        if _is_set_member(work):
+        if is_set_member(work):
             for other in self._context.list_slot_tasks(work.task.slot):
                 if other.is_finished:  # its cleanup, which frees the address too, may come later
                     await self._network.release_addresses(other.task_id)
@@ -629,7 +627,10 @@ class TaskStepExecutor:
     # ---- start -----------------------------------------------------------------------------------
 
     async def start(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
-        """Start the container and run its post_start hooks."""
+        """Start the container and run its post_start hooks; an unwanted one only gets its name."""
+        if not state.is_wanted:
+            await self._wait_for_compose_name(work, state.container_id)
+            return ContainerStopped()
         if work.spec_entry.is_attached and (
             obstacle := await self.attach_gate.wait_for_client(state.task_id)
         ):
@@ -639,7 +640,8 @@ class TaskStepExecutor:
         entry = work.spec_entry
         if not has_data(entry.template.container):
             return await self._start_with_leases(work, state)
-        warning = await self.journals.prepare_start(state.container_id) if self.journals else ""
+        journals = None if state.is_started_by_user else self.journals  # its files are in use
+        warning = await journals.prepare_start(state.container_id) if journals else ""
         async with self._data_inspector.guard_start(
             state.container_id,
             is_job=entry.is_job,
@@ -650,6 +652,14 @@ class TaskStepExecutor:
                 return StepFailed(f"waits: {rival}", RIVAL_POLL_INTERVAL_S)
             event = await self._start_with_leases(work, state)
         return replace(event, warning=warning) if isinstance(event, ContainerStarted) else event
+
+    async def _wait_for_compose_name(self, work: AttemptSpec, container_id: str) -> None:
+        """Wait briefly until a container is renamed, because a script starts it by that name."""
+        if name := find_compose_name(work.task.slot, work.spec_entry, work.project_parts):
+            async for _ in poll(self._clock, RENAME_POLL_INTERVAL_S, RENAME_TIMEOUT_S):
+                container = await self._inspect(work, container_id)
+                if container is None or container.name == name:
+                    return
 
     async def _start_with_leases(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         if not await self._context.authorize_container_start(work):
@@ -665,9 +675,11 @@ class TaskStepExecutor:
 
     async def _start_container(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         hidden = self.secrets.get_values(state.task_id)
-        result = await self._runtime.start(
-            state.container_id, last_started_unix_s=state.earlier_start_unix_s
-        )
+        result: StartResult | Refused = StartResult(state.container_id)
+        if not state.is_started_by_user:
+            result = await self._runtime.start(
+                state.container_id, last_started_unix_s=state.earlier_start_unix_s
+            )
         if isinstance(result, Refused) and self._context.has_lease_expired(work.task.task_id):
             # The lease ended while the container started.
             result = Refused(RefusalKind.OTHER, NO_LEASE_REASON, retryable=True)
@@ -735,6 +747,8 @@ class TaskStepExecutor:
             is_fenced=is_fenced,
             is_namespace_lost=may_have_lost_pid_namespace(work, container),
         )
+        if await self.was_stopped_by_user(state, container):
+            return ContainerExited(container.exit_code, is_stopped_by_user=True)
         ended = self.attach_gate.correct_exit(state.task_id, ended)
         if (
             ended.exit_code
@@ -749,6 +763,18 @@ class TaskStepExecutor:
         self._context.on_process_exited(container_id, may_return=False)  # before the log is read
         ended = await self.add_exit_cause(state, ended, LOG_TAIL_TIMEOUT_S)
         return replace(ended, report_delay_s=self._clock.monotonic_s() - now.monotonic_s)
+
+    async def was_stopped_by_user(self, state: TaskState, exited: Container) -> bool:
+        """Return whether `docker stop` has ended a container that is to stay stopped then."""
+        if follows_engine_commands(self._context.get_attempt_spec(state)):
+            with contextlib.suppress(DrayError):  # without a response, its restart policy applies
+                return await self._runtime.was_stopped(exited)
+        return False
+
+    async def is_running(self, work: AttemptSpec, state: TaskState) -> bool:
+        """Return whether the container of an ended task runs, because a user has started it."""
+        container = await self._inspect(work, state.container_id)
+        return container is not None and container.is_alive
 
     async def _track_journals(self, work: AttemptSpec, container_id: str) -> None:
         if self.journals and has_data(work.spec_entry.template.container):
@@ -847,10 +873,10 @@ class TaskStepExecutor:
         if state.address and container.pid and decision.cause.is_graceful:
             with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
                 if has_others or not are_clients_down:
-                    await self._drain(work, container.pid, has_others=has_others)
+                    await self._drainer.drain(work, container.pid, has_others=has_others)
             if not has_others and await self._context.hold_for_successor(state):
                 with contextlib.suppress(DrayError):  # it has exited, so no request runs
-                    await self._finish_last_requests(container.pid)
+                    await self._drainer.finish_last_requests(container.pid)
         hook_failure = await self._stop_container(work, container_id, decision)
         await self._anonymous_volumes.record_volume_use(work, container_id)
         await self._recover_journals(container_id)
@@ -862,37 +888,6 @@ class TaskStepExecutor:
         return await stop_container(
             self._runtime, self._clock, container_id, spec, decision, hidden
         )
-
-    async def _drain(self, work: AttemptSpec, pid: int, *, has_others: bool) -> None:
-        """Wait for a container's clients, for at most its grace period.
-
-        If other replicas take over, until it has no connection; otherwise until no request runs.
-        """
-        entry, first = work.spec_entry, None
-        if not has_others and not entry.service_revision:
-            return  # a placeholder: its successor may be writing the same data
-        timeout_s = entry.template.container.stop_grace_s
-        if _is_set_member(work) and not entry.has_ingress:
-            timeout_s = min(timeout_s, MEMBER_DRAIN_MAX_S)
-        deadline_at_s = self._clock.monotonic_s() + timeout_s
-        while (remaining_s := deadline_at_s - self._clock.monotonic_s()) > 0:
-            if self._clock.monotonic_s() >= self._context.drain_deadline_s:
-                return
-            if has_others:
-                is_busy = await self._network.count_connections(pid) > 0
-            else:
-                connections = await self._network.list_connections(pid)
-                first = first or {connection.socket_id: connection for connection in connections}
-                is_busy = has_running_request(connections, first, is_proxied=entry.has_ingress)
-            if not is_busy:
-                return
-            await self._clock.sleep(min(remaining_s, DRAIN_POLL_INTERVAL_S))
-
-    async def _finish_last_requests(self, pid: int) -> None:
-        """Wait for the quick requests that `_drain` leaves running, now that no client connects."""
-        async for _ in poll(self._clock, LAST_REQUESTS_POLL_INTERVAL_S, LAST_REQUESTS_TIMEOUT_S):
-            if not any(client.is_busy for client in await self._network.list_connections(pid)):
-                return
 
     # ---- clean up --------------------------------------------------------------------------------
 
@@ -921,9 +916,11 @@ class TaskStepExecutor:
             self._removals[identity].add_done_callback(lambda _: self._removals.pop(identity))
         return self._removals[identity]
 
-    async def keep_task(self, work: AttemptSpec, state: TaskState) -> None:
-        """Leave a task only its stopped container, its address and its files."""
-        if state.container_id:  # a user may have started it, unknown to the leader
+    async def keep_task(
+        self, work: AttemptSpec, state: TaskState, *, may_run: bool = False
+    ) -> None:
+        """Leave a task only its container, its address and its files."""
+        if state.container_id and not may_run:  # a user may have started it, unknown to the leader
             await self.stop(work, replace(state, started_unix_s=0.0), decide_stop(StopCause.KEPT))
         await self._network.release_host_ports(state.task_id)
 

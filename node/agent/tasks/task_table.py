@@ -176,10 +176,18 @@ class TaskTable:
             self._states[state.task_id] = state
             self.changed.notify()
 
-    def keep(self, task_id: TaskId) -> None:
+    def keep(self, task_id: TaskId, *, is_started_by_user: bool = False) -> None:
         """Stop reporting a finished task that is no longer assigned, but do not forget it."""
         self._frozen_reports.pop(task_id, None)
-        self.replace_state(replace(self._states[task_id], is_wanted=False, is_kept=True))
+        kept = replace(self._states[task_id], is_wanted=False, is_kept=True)
+        self.replace_state(replace(kept, is_started_by_user=is_started_by_user))
+
+    def list_started_kept_tasks(self) -> tuple[TaskId, ...]:
+        """Return the kept tasks whose containers a user has started."""
+        states = self._states.values()
+        return tuple(
+            state.task_id for state in states if state.is_kept and state.is_started_by_user
+        )
 
     def resume(self, task_id: TaskId, service_revision: int) -> None:
         """Begin the first attempt of a kept task that is assigned again."""

@@ -97,6 +97,7 @@ from dray.node.runtime.docker.pull import (
     retry_with_node_login,
 )
 from dray.node.runtime.docker.reconnection import reconnect_network
+from dray.node.runtime.docker.stops import was_stopped
 from dray.node.runtime.docker.storage import (
     MountLister,
     VolumeKeepers,
@@ -492,6 +493,10 @@ class DockerRuntime:
             # The event that a failed inspection has followed does not come again.
             timeout_s = INSPECT_INTERVAL_S if container else self._client.overdue_s
             await wait_for_event(listener, timeout_s)
+
+    async def was_stopped(self, exited: Container) -> bool:
+        """Return whether `docker stop` or `docker restart` has ended a container's last run."""
+        return await was_stopped(self._client, exited)
 
     async def was_oom_killed(self, container_id: str) -> bool:
         """Return whether the kernel has killed a process of an ended container for memory."""

@@ -239,7 +239,7 @@ class _ProjectWrite:
             named = [with_named_files(self._snapshot, other) for other in history]
             spec = with_distinct_counter(spec, files, named)
         stop = old if old and old.spec.is_stopped and spec.is_stopped else edit
-        held = dict(self._write_context.stopped_replicas) if spec.is_stopped else {}
+        held = dict(self._write_context.stopped_replicas).get(key.service, 0) * spec.is_stopped
         # A restart or an update goes on through later revisions that leave the tasks as they are.
         continued = old if old and spec.keeps_tasks_of(old.spec) else None
         restarted = continued.restarted_revision if continued else 0
@@ -258,12 +258,14 @@ class _ProjectWrite:
             confinement=decide_confinement(
                 spec, restored or old, self._tenant, self._project_tenants
             ),
-            stopped_replicas=stop.stopped_replicas or held.get(key.service, 0),
+            stopped_replicas=stop.stopped_replicas or held,
             stays_stopped=old is not None and spec.is_stopped and stop.stays_stopped,
             changed_contents=list_changed_contents(edit.changes, files),
             restarted_revision=number if edit.is_in_place else restarted,
             skips_comparison=edit.skips_comparison or has_skipped,
             files=files,
+            creates_container=bool(held)
+            and spec.can_create_container(stop.stopped_replicas or held),
         )
         record = assign_socket_users(
             self._snapshot, record, (old, restored), self._write_context.task_id

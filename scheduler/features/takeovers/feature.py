@@ -33,6 +33,7 @@ from dray.scheduler.features.takeovers.core.writes import (
     check_importable,
     end_takeover,
 )
+from dray.scheduler.features.takeovers.engine_starts import EngineStartLoop
 from dray.scheduler.features.takeovers.loop import TakeoverLoop
 from dray.scheduler.features.takeovers.node_calls import send_command
 from dray.scheduler.state.core.lookup import find_node
@@ -331,7 +332,8 @@ def _list_reasons(title: str, reasons: Sequence[str]) -> str:
 
 
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
-    return {"imports": TakeoverLoop(daemon.app, daemon.term.fence).run}
+    app, fence = daemon.app, daemon.term.fence
+    return {"imports": TakeoverLoop(app, fence).run, "starts": EngineStartLoop(app, fence).run}
 
 
 TAKEOVERS: Final = Feature(

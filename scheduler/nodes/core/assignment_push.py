@@ -36,7 +36,7 @@ from dray.model import (
     VolumeSpec,
     keeps_data,
 )
-from dray.names import NodeId, TaskId
+from dray.names import NodeId
 from dray.scheduler.nodes.core.compose_parts import add_compose_parts
 from dray.scheduler.nodes.core.held_services import index_paused_projects, list_held_services
 from dray.scheduler.nodes.core.volume_owners import is_lent_by_admin, may_adopt
@@ -50,6 +50,7 @@ from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
 from dray.scheduler.planning.reconcile.listening_ports import with_expected_ports
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.state.core.revision_files import FileKey, index_contents, list_mounted_files
+from dray.scheduler.store.core.kept_records import KeptTask
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, has_placeholders, value_scope
@@ -66,13 +67,18 @@ class PushCache:
         self._revisions: dict[_RevisionKey, tuple[ServiceRecord, TaskSpecEntry] | None] = {}
         self._parts: dict[tuple[str, tuple[_RevisionKey, ...]], ProjectParts] = {}
         self._paused_projects: dict[NodeId, set[str]] | None = None
-        self._kept_task_ids: dict[NodeId, list[TaskId]] = {}
+        self._kept_tasks: dict[NodeId, list[KeptTask]] = {}
         for task in snapshot.kept_tasks.values():
-            self._kept_task_ids.setdefault(task.node_id, []).append(task.task_id)
+            self._kept_tasks.setdefault(task.node_id, []).append(task)
 
-    def list_kept_task_ids(self, node_id: NodeId) -> tuple[TaskId, ...]:
-        """Return the tasks whose stopped containers a node is to keep."""
-        return tuple(sorted(self._kept_task_ids.get(node_id, ())))
+    def add_kept_tasks(self, assignment: Assignment) -> Assignment:
+        """Return an assignment with the tasks whose stopped containers its node is to keep."""
+        tasks = self._kept_tasks.get(assignment.node_id, ())
+        return replace(
+            assignment,
+            kept_task_ids=tuple(sorted(task.task_id for task in tasks)),
+            startable_task_ids=tuple(sorted(task.task_id for task in tasks if task.is_startable)),
+        )
 
     def find_revision(self, key: _RevisionKey) -> tuple[ServiceRecord, TaskSpecEntry] | None:
         """Return a revision with its files, and as nodes get it; None: it is not stored."""
@@ -142,7 +148,7 @@ def build_assignment_push(
         for project, own in groupby(keys, itemgetter(0))
     )
     return AssignmentPush(
-        replace(assignment, specs=specs, kept_task_ids=cache.list_kept_task_ids(node_id)),
+        cache.add_kept_tasks(replace(assignment, specs=specs)),
         cache.add_paused_services(node_id, projects),
     )
 

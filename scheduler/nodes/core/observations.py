@@ -12,16 +12,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Final
 
-from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.mesh import is_mesh_address
 from dray.cluster.node_messages import (
     AssignmentResult,
     AttemptReports,
-    ContainerConflict,
-    DamagedObject,
     EncryptionReport,
     EvidenceReport,
     FaultReport,
@@ -32,17 +29,14 @@ from dray.cluster.node_messages import (
     IngressReport,
     KeptVolumeReport,
     LayerReport,
-    LoadedRoutes,
-    NodeVolume,
     OrphanReport,
     PullProgress,
     RequestReport,
-    TaskLayer,
     Up,
     UsageReport,
     VolumeReport,
 )
-from dray.cluster.port_reports import PortReport, ServicePorts
+from dray.cluster.port_reports import PortReport
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -50,10 +44,7 @@ from dray.model import (
     FaultKind,
     NodeCondition,
     NodeInfo,
-    NodeUsage,
     ReachKind,
-    ServiceKey,
-    SlotKey,
     TaskUsage,
     WitnessEvidence,
 )
@@ -63,7 +54,6 @@ from dray.scheduler.nodes.core.conditions import (
     MASS_FAILURE_VERDICT_DELAY_S,
     WITNESSES_NEEDED,
     WITNESSES_NEEDED_FOR_SILENCE,
-    HostStatus,
     PeerEvidence,
     ProbeFinding,
     StreamKind,
@@ -74,9 +64,9 @@ from dray.scheduler.nodes.core.conditions import (
     list_probing_peers,
     node_condition,
 )
+from dray.scheduler.nodes.core.node_state import NodeState
 from dray.scheduler.planning.reconcile.inputs.observed import (
     ConditionChange,
-    NodeObservation,
     ObservedState,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
@@ -84,7 +74,7 @@ from dray.scheduler.planning.wall_clock import UNSET_CLOCK, ObservedAttempt
 from dray.scheduler.state.core.traffic import TrafficAggregator
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.utils.sharded_map import ShardedMap
-from dray.views import EntryReport, FloatingReport, HostPathReport, Orphan, SecondServer
+from dray.views import EntryReport, FloatingReport, Orphan
 
 WARMUP_ALL_CONNECTED_S: Final = (
     0.5  # earliest verdict of a new leader, if all nodes are accounted for
@@ -113,136 +103,6 @@ _STREAM_KIND_AFTER_GOODBYE: Final = {
 }
 
 
-@dataclass(slots=True)
-class _NodeState:
-    """What is known about one node in this term."""
-
-    stream: StreamStatus
-    condition: NodeCondition = NodeCondition.UNKNOWN
-    since_unix_s: PlannerTime = NO_TIME
-    last_ready_at_s: float | None = None
-    reconnected_at_s: float = -math.inf
-    cut_off_zone: str = ""
-    incarnation: int = 0
-    info: NodeInfo | None = None
-    usage: NodeUsage | None = None
-    task_usage: dict[TaskId, TaskUsage] = field(default_factory=dict)
-    faults: tuple[Fault, ...] = ()
-    damaged_objects: tuple[DamagedObject, ...] = ()
-    conflicts: tuple[ContainerConflict, ...] = ()
-    overloaded_until_s: float = -math.inf  # infinite while it reports that fault
-    clone_fault: Fault | None = None
-    encryption: EncryptionReport | None = None
-    goodbye: Goodbye | None = None
-    assignment_refusal: str = ""
-    tasks: set[TaskId] = field(default_factory=set)
-    has_all_attempts: bool = False
-    orphans: tuple[Orphan, ...] = ()
-    volumes: dict[str, NodeVolume] = field(default_factory=dict)
-    has_all_volumes: bool = False
-    second_servers: tuple[SecondServer, ...] = ()
-    host_paths: tuple[HostPathReport, ...] = ()
-    kept_volumes: KeptVolumeReport | None = None
-    layers: tuple[TaskLayer, ...] | None = None
-    routes: Mapping[ServiceKey, LoadedRoutes] | None = None
-    ingress_error: str = ""
-    service_ports: Mapping[ServiceKey, ServicePorts] | None = None
-    busy_ports: tuple[str, ...] = ()
-    entry: EntryReport | None = None
-    floating: FloatingReport | None = None
-    pulls: tuple[PullProgress, ...] = ()
-    decode_error: str = ""
-    lease_granted_at_s: float = 0.0
-    lease_expires_unix_s: PlannerTime = NO_TIME
-    has_lease_expired: bool = False
-    is_catching_up: bool = False
-    engine_down_since_unix_s: PlannerTime = NO_TIME
-    host: HostStatus | None = None
-    host_silent_since_unix_s: PlannerTime = NO_TIME
-    cached_observation: NodeObservation | None = None
-    """The cached result of `observation`; None: something has changed since."""
-
-    @property
-    def is_leaving(self) -> bool:
-        """Whether it announced that it leaves permanently."""
-        return self.goodbye is not None and self.goodbye.kind is GoodbyeKind.SHUTDOWN
-
-    def observation(self) -> NodeObservation:
-        """Return what planning sees of the node."""
-        if self.cached_observation is None:
-            is_connected = self.stream.kind is StreamKind.UP
-            self.cached_observation = NodeObservation(
-                self.condition,
-                self.since_unix_s,
-                self.info,
-                self.usage,
-                self.faults if self.clone_fault is None else (*self.faults, self.clone_fault),
-                is_leaving=self.is_leaving,
-                has_reported_all_attempts=self.has_all_attempts,
-                volumes=frozenset(self.volumes),
-                volume_keys={
-                    name: (volume.project, volume.key) for name, volume in self.volumes.items()
-                },
-                has_reported_all_volumes=self.has_all_volumes,
-                unreadable_volumes=frozenset(n for n, v in self.volumes.items() if v.is_unreadable),
-                adopted_volumes={
-                    n: v.is_releasable for n, v in self.volumes.items() if v.is_adopted
-                },
-                database_volumes=frozenset(n for n, v in self.volumes.items() if v.has_database),
-                kept_volumes=self.kept_volumes,
-                layers={layer.task_id: layer for layer in self.layers or ()},
-                has_reported_layers=self.layers is not None,
-                routes=self.routes,
-                ingress_error=self.ingress_error,
-                service_ports=self.service_ports,
-                busy_ports=self.busy_ports,
-                damaged_objects=self.damaged_objects,
-                conflicts=self.conflicts,
-                entry=self.entry,
-                floating=self.floating,
-                unreadable_report_error=self.decode_error,
-                assignment_rejection=self.assignment_refusal,
-                singleton_lease_expiry_unix_s=self.lease_expires_unix_s,
-                has_singleton_lease_expired=self.has_lease_expired,
-                is_catching_up=self.is_catching_up,
-                paths=self.encryption.paths if self.encryption and is_connected else None,
-                cut_off_zone=self.cut_off_zone,
-                engine_unresponsive_since_unix_s=self.engine_down_since_unix_s,
-                anonymous_volumes={
-                    SlotKey(volume.project, key.service, key.slot): volume.used_unix_s
-                    for volume in sorted(self.volumes.values(), key=lambda v: v.used_unix_s)
-                    if (key := parse_anonymous_key(volume.key)) is not None
-                },
-                anonymous_data=frozenset(
-                    (SlotKey(volume.project, key.service, key.slot), key.container_path)
-                    for volume in self.volumes.values()
-                    if not volume.is_dispensable and (key := parse_anonymous_key(volume.key))
-                ),
-                anonymous_databases=frozenset(
-                    (SlotKey(volume.project, key.service, key.slot), key.container_path)
-                    for volume in self.volumes.values()
-                    if volume.has_database and (key := parse_anonymous_key(volume.key))
-                ),
-                latest_anonymous_volumes=_find_latest_anonymous(self.volumes.values()),
-                unused_volumes=frozenset(n for n, v in self.volumes.items() if v.is_unused),
-                second_servers=self.second_servers,
-                host_paths=self.host_paths,
-                is_host_up=self.host.is_up if self.host else None,
-                host_silent_since_unix_s=self.host_silent_since_unix_s,
-            )
-        return self.cached_observation
-
-
-def _find_latest_anonymous(volumes: Iterable[NodeVolume]) -> dict[SlotKey, dict[str, NodeVolume]]:
-    """Return the volumes that each slot's next container would inherit, by path."""
-    latest: dict[SlotKey, dict[str, NodeVolume]] = {}
-    for volume in sorted(volumes, key=lambda volume: (volume.used_unix_s, volume.created_unix_s)):
-        if not volume.is_unused and (key := parse_anonymous_key(volume.key)):
-            slot = SlotKey(volume.project, key.service, key.slot)
-            latest.setdefault(slot, {})[key.container_path] = volume
-    return latest
-
-
 class Observations:
     """The node reports of one leader term. Only the loop that reads the streams writes here."""
 
@@ -259,7 +119,7 @@ class Observations:
         self._term_started_s = started_s
         self.earlier_lease_extension_s = 0.0  # of singleton leases from earlier leaders
         self._expected_nodes = frozenset(expected)
-        self._nodes: dict[NodeId, _NodeState] = {}
+        self._nodes: dict[NodeId, NodeState] = {}
         self.key_change_count = 0  # of reports with new WireGuard keys, for polling loops
         self._connected_nodes: set[NodeId] = set()
         # Nodes that are ready, connected and reached by all peers: normally all of them. Any event
@@ -452,7 +312,7 @@ class Observations:
             case _:
                 return self._store_report(node, message)
 
-    def _store_report(self, node: _NodeState, message: Up) -> bool:
+    def _store_report(self, node: NodeState, message: Up) -> bool:
         """Store a report that only replaces the last one; return whether it calls for a round."""
         match message:
             case Goodbye():
@@ -661,15 +521,15 @@ class Observations:
 
     # ---- inside
 
-    def _get_or_add_node(self, node_id: NodeId) -> _NodeState:
+    def _get_or_add_node(self, node_id: NodeId) -> NodeState:
         node = self._nodes.get(node_id)
         if node is None:
-            node = self._nodes[node_id] = _NodeState(
+            node = self._nodes[node_id] = NodeState(
                 StreamStatus(StreamKind.NONE, self._term_started_s)
             )
         return node
 
-    def _mark_connected(self, node_id: NodeId, node: _NodeState, now_s: float) -> None:
+    def _mark_connected(self, node_id: NodeId, node: NodeState, now_s: float) -> None:
         if node.stream.kind is not StreamKind.NONE or now_s - self._term_started_s > WARMUP_MAX_S:
             node.reconnected_at_s = now_s
         self.zones.record_contact(node_id, now_s)
@@ -680,10 +540,13 @@ class Observations:
         self._connected_nodes.add(node_id)
 
     def _apply_attempts(
-        self, node: _NodeState, message: AttemptReports, now_unix_s: PlannerTime
+        self, node: NodeState, message: AttemptReports, now_unix_s: PlannerTime
     ) -> bool:
         has_changed = message.is_complete and (node.is_catching_up or not node.has_all_attempts)
         node.pulls = message.pulls
+        if node.started_kept_tasks != message.started_kept_tasks:
+            node.started_kept_tasks, node.cached_observation = message.started_kept_tasks, None
+            has_changed = True
         listed = {report.task_id for report in message.attempts}
         gone = set(message.forgotten_tasks)
         if message.is_complete:
@@ -719,7 +582,7 @@ class Observations:
         self._earlier_attempts.pop(task_id, None)
         self._usage_by_task.drop(task_id)
 
-    def _apply_usage(self, node: _NodeState, message: UsageReport) -> bool:
+    def _apply_usage(self, node: NodeState, message: UsageReport) -> bool:
         node.usage = message.node or node.usage
         if message.is_complete:
             for task_id in set(node.task_usage) - {entry.task_id for entry in message.tasks}:
@@ -738,7 +601,7 @@ class Observations:
         return True
 
     def _apply_faults(
-        self, node: _NodeState, message: FaultReport, now_s: float, now_unix_s: PlannerTime
+        self, node: NodeState, message: FaultReport, now_s: float, now_unix_s: PlannerTime
     ) -> bool:
         has_changed = FaultReport(node.faults, node.damaged_objects, node.conflicts) != message
         node.faults, node.damaged_objects = message.faults, message.damaged_objects
@@ -784,13 +647,13 @@ class Observations:
             and before.evidence.target_life == evidence.target_life
         )
 
-    def _apply_assignment_result(self, node: _NodeState, message: AssignmentResult) -> bool:
+    def _apply_assignment_result(self, node: NodeState, message: AssignmentResult) -> bool:
         refused = "" if message.is_accepted else message.reason or "no reason given"
         has_changed = node.assignment_refusal != refused
         node.assignment_refusal = refused
         return has_changed
 
-    def _apply_volumes(self, node: _NodeState, message: VolumeReport) -> bool:
+    def _apply_volumes(self, node: NodeState, message: VolumeReport) -> bool:
         before = (dict(node.volumes), node.has_all_volumes, node.second_servers, node.host_paths)
         node.host_paths = message.host_paths
         node.second_servers = message.second_servers
@@ -915,7 +778,7 @@ class Observations:
         return since_s
 
     def _compute_condition(
-        self, node_id: NodeId, node: _NodeState, now_s: float, *, is_one_of_many: bool
+        self, node_id: NodeId, node: NodeState, now_s: float, *, is_one_of_many: bool
     ) -> NodeCondition:
         is_up, up = node_id in self._connected_nodes, len(self._connected_nodes)
         if is_up and node_id not in self._failed_probers_by_target:
@@ -940,7 +803,7 @@ class Observations:
             return NodeCondition.UNKNOWN
         return after
 
-    def _is_held_with_zone(self, node_id: NodeId, node: _NodeState, now_s: float) -> bool:
+    def _is_held_with_zone(self, node_id: NodeId, node: NodeState, now_s: float) -> bool:
         """Return whether the verdict on a disconnected node waits for news of its zone."""
         if self.zones.is_recovering(node_id, now_s):
             return _is_expected_to_respond(node)
@@ -948,7 +811,7 @@ class Observations:
         return is_early and self._may_be_lost_with_zone(node_id, node)
 
     def _age_from_reconnection(
-        self, node: _NodeState, findings: Iterable[ProbeFinding]
+        self, node: NodeState, findings: Iterable[ProbeFinding]
     ) -> tuple[ProbeFinding, ...]:
         """Return findings about a connected node, none older than either end's reconnection.
 
@@ -962,7 +825,7 @@ class Observations:
             aged.append(replace(finding, since_s=since_s))
         return tuple(aged)
 
-    def _may_be_lost_with_zone(self, node_id: NodeId, node: _NodeState) -> bool:
+    def _may_be_lost_with_zone(self, node_id: NodeId, node: NodeState) -> bool:
         """Return whether a node is silent, and so are others of its zone that should respond."""
         return _is_expected_to_respond(node) and any(
             peer.cut_off_zone or _is_expected_to_respond(peer)
@@ -970,7 +833,7 @@ class Observations:
         )
 
     def _track_zone_outage(
-        self, node_id: NodeId, node: _NodeState, after: NodeCondition, now_s: float
+        self, node_id: NodeId, node: NodeState, after: NodeCondition, now_s: float
     ) -> tuple[str, bool]:
         """Return the zone whose outage a change of condition is part of, and if it is the first."""
         zone = node.cut_off_zone
@@ -984,7 +847,7 @@ class Observations:
         return zone, False
 
 
-def _is_expected_to_respond(node: _NodeState) -> bool:
+def _is_expected_to_respond(node: NodeState) -> bool:
     """Return whether nothing is known about a node itself that would explain its silence."""
     return node.goodbye is None and node.condition not in _CONDITIONS_WITHOUT_DAEMON
 

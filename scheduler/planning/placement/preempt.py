@@ -255,7 +255,8 @@ def _may_preempt(
     placement_state: PlacementState, group: TaskGroup, spec: ServiceSpec, service: ServiceKey
 ) -> bool:
     across = placement_state.view.rules.preempts_across_projects
-    is_lower = spec.dray.priority < group.spec.dray.priority
+    # A container that is only created is no reason to stop another one.
+    is_lower = spec.dray.priority < group.spec.dray.priority and not group.spec.is_stopped
     return is_lower and (across or service.project == group.service.project)
 
 

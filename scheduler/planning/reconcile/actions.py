@@ -22,11 +22,11 @@ from dray.scheduler.planning.placement.columns.request import ColocationGroup
 from dray.scheduler.planning.reason_text import describe
 from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile.node_checks import NodeNeed
+from dray.scheduler.store.core.kept_records import KeptTask
 from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
-    KeptTask,
     NodeVerdict,
     RolloutVerdict,
     RunVerdict,
@@ -85,6 +85,7 @@ class CreateTask:
         among: The nodes that its data allows: with its network data mounted, and without a stale
             copy. None: any.
         kept: The stopped task that takes the new one's place if that goes to its node, or None.
+        is_stopped: It is assigned with its stop, so it only gets a container to keep.
     """
 
     slot: SlotKey
@@ -96,6 +97,7 @@ class CreateTask:
     household: ColocationGroup | None = None
     among: frozenset[NodeId] | None = None
     kept: KeptTask | None = None
+    is_stopped: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,9 +1,12 @@
 """Lets a slot that stops for a while start again in the container that it had.
 
-Such a task leaves its node's assignment like any other, so it holds no capacity and delays no
-operation on its volumes. A `KeptTask` is stored first, which tells the node to keep the container.
-The slot's next task then has the same id, provided that it goes to the same node. It is assigned
-once the node has stopped reporting the old one, so the rest of the planner sees a new task.
+Such a task leaves its node's assignment like any other, so it holds no capacity. A `KeptTask` is
+stored first, which tells the node to keep the container. The slot's next task then has the same id,
+provided that it goes to the same node. It is assigned once the node has stopped reporting the old
+one, so the rest of the planner sees a new task.
+
+In a project with Compose's names, a `docker start` of such a container starts its service. The node
+lets a startable one run and reports that, and `features/takeovers/engine_starts.py` scales it up.
 
 The record is deleted, and with it the container, when the slot's definition or node changes.
 """
@@ -30,7 +33,8 @@ from dray.scheduler.planning.reconcile.data.layer_databases import needs_layer
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.services import ServicePlan
-from dray.scheduler.store.core.records import KeptTask, VolumePin
+from dray.scheduler.store.core.kept_records import KeptTask
+from dray.scheduler.store.core.records import VolumePin
 
 _PAUSE_REASONS: Final = frozenset(
     {
@@ -40,6 +44,9 @@ _PAUSE_REASONS: Final = frozenset(
         ActionReason.MEMBER_VOLUME_MOVED,
     }
 )
+# These operations remove a volume from its engine, which refuses while a container has it. A
+# `docker start` during their last copy would also write to the data that they leave behind.
+_LEAVING_KINDS: Final = frozenset({"conversion", "move", "transfer"})
 _PinLister: TypeAlias = Callable[[ServiceKey, ServiceRevision, int], Sequence[VolumePin]]
 
 
@@ -51,12 +58,12 @@ def keep_stopped_tasks(
     if not stored and not plan.stop_actions:
         return
     ending = {action.task_id for action in plan.stop_actions}
-    kept = {
-        task.slot: replace(task, service_revision=plan.target_revision)
-        for task in (*stored.values(), *_list_pausing_tasks(context, plan))
-        if _can_resume(context, task, plan.target_revision, ending)
-        and _has_volumes(task, list_pins(key, task.service_revision, task.slot.slot))
-    }
+    kept: dict[SlotKey, KeptTask] = {}
+    for task in (*stored.values(), *_list_pausing_tasks(context, plan)):
+        if _can_resume(context, task, plan.target_revision, ending):
+            pins = list_pins(key, task.service_revision, task.slot.slot)
+            if _has_volumes(task, pins):
+                kept[task.slot] = _update(context, task, plan.target_revision, pins)
     for slot, task in stored.items():
         if slot not in kept:
             plan.verdicts.append(DeleteVerdict(task, "it runs again, or its container is outdated"))
@@ -79,12 +86,35 @@ def _list_pausing_tasks(context: PlanningContext, plan: ServicePlan) -> Iterator
         is_end = isinstance(action, StopTask | ForgetTask) and action.reason in _PAUSE_REASONS
         for item in _list_slot_tasks(context, action.slot) if is_end else ():
             task = item.task
-            if task.task_id == action.task_id and context.can_keep_containers(item.node_id):
+            # Without the record, a container would be created again and again.
+            is_created = context.snapshot.services[task.slot.service_key].creates_container
+            can_keep = is_created or context.can_keep_containers(item.node_id)
+            if task.task_id == action.task_id and can_keep:
                 is_restarting = action.reason is ActionReason.RESTARTED
                 yield KeptTask(
                     *(task.slot, task.task_id, item.node_id, task.service_revision),
                     *(task.gpu_ids, is_restarting),
                 )
+
+
+def _update(
+    context: PlanningContext, task: KeptTask, target: ServiceRevision, pins: Sequence[VolumePin]
+) -> KeptTask:
+    """Return a kept task with its service's revision, and with whether a user may start it now."""
+    record = context.snapshot.services[task.slot.service_key]
+    project = context.snapshot.projects.get(record.project)
+    is_refused = task.is_start_refused and task.service_revision == target
+    # One that has been started stays startable until it is assigned.
+    is_single = record.stopped_replicas == 1 if record.spec.is_stopped else task.is_startable
+    is_startable = (
+        is_single
+        and bool(project and project.source and project.source.has_compose_names)
+        and not (is_refused or record.spec.dray.singleton or context.is_drained(task.node_id))
+        and not any(pin.is_held or pin.running_operation for pin in pins)
+    )
+    return replace(
+        task, service_revision=target, is_startable=is_startable, is_start_refused=is_refused
+    )
 
 
 def _list_slot_tasks(context: PlanningContext, slot: SlotKey) -> Sequence[AssignedTask]:
@@ -115,9 +145,8 @@ def _has_volumes(task: KeptTask, pins: Sequence[VolumePin]) -> bool:
     """Return whether a task's volumes are still on its node, and are to stay in its engine."""
     for pin in pins:
         operation = pin.running_operation
-        # The engine must remove the volume for that, and refuses while a container has it.
-        is_converted = pin.is_held and operation is not None and operation.kind == "conversion"
-        if is_converted or pin.node_id != task.node_id:
+        is_leaving = pin.is_held and operation is not None and operation.kind in _LEAVING_KINDS
+        if is_leaving or pin.node_id != task.node_id:
             return False
     return True
 
@@ -147,5 +176,7 @@ def _resume(
     )
     if is_assigned or task.task_id in context.observed.attempts:
         return None
-    # On another node it would start without its database, so placement has no say in that case.
-    return replace(action, kept=replace(task, is_restarting=task.is_restarting or has_database))
+    # On another node it would start without its database, and one that a user has started runs
+    # already. So placement has no say in those cases.
+    must_stay = task.is_restarting or has_database or context.is_started_by_user(task)
+    return replace(action, kept=replace(task, is_restarting=must_stay))

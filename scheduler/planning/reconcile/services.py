@@ -163,7 +163,9 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         record: Its newest revision.
     """
     plan = ServicePlan()
-    waits = unmet_dependency_for_start(context, record)
+    # Like Docker, a `docker start` ignores dependencies.
+    is_started = any(map(context.is_started_by_user, context.list_kept_tasks(key).values()))
+    waits = None if is_started else unmet_dependency_for_start(context, record)
     plan.notes += _waiting_notes(context, key, record, waits)
     # The revision that tasks are updated to decides where they may be, and where their data is.
     rollout = _carry_over_rollout(context, record, context.snapshot.rollouts.get(key))
@@ -192,6 +194,8 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         is_store=key in context.assigned_tasks
         and is_store(target_record.spec.task.container, get_listening_ports(context.snapshot, key)),
     )
+    if context.snapshot.awaits_container(record):
+        plan.start_actions += _plan_container(context, record, wanted.pop(1), pinning)
     if record.spec.mode.kind in JOB_KINDS:
         # A rollout from before it became a job would never end.
         _record_rollout_change(plan, key, None, context.snapshot.rollouts.get(key))
@@ -245,7 +249,7 @@ def _desired_slots(
         return nodes, VolumePinning(), {}
     tasks = [item for items in held.values() for item in items]
     pinning = compute_volume_pinning(context, key, target.spec, tasks)
-    slots = range(1, record.spec.mode.replicas + 1)
+    slots = range(1, (record.spec.mode.replicas or context.snapshot.awaits_container(record)) + 1)
     wanted: dict[int, NodeId | None] = dict.fromkeys(slots, pinning.node_id)
     per_slot = per_slot_pinnings(context, key, target.spec, wanted, held)
     wanted |= {
@@ -255,6 +259,18 @@ def _desired_slots(
         if number in wanted:
             wanted[number] = wanted[number] or node_id
     return wanted, pinning, per_slot
+
+
+def _plan_container(
+    context: PlanningContext, record: ServiceRecord, node_id: NodeId | None, pinning: VolumePinning
+) -> list[Action]:
+    """Return the task that gets a stopped service its container; `kept_tasks` then keeps it."""
+    slot = SlotKey(record.project, record.spec.name, 1)
+    is_taken = slot in context.snapshot.kept_tasks or context.assigned_tasks.get(slot.service_key)
+    if is_taken or pinning.is_unsatisfiable:
+        return []
+    action = create_first_task(context, slot, record.revision, node_id, pinning.volumes_to_pin)
+    return [replace(action, is_stopped=True)]
 
 
 def _with_per_slot_pins(

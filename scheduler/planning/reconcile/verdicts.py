@@ -21,6 +21,7 @@ from dray.scheduler.planning.reconcile.actions import (
 )
 from dray.scheduler.planning.reconcile.data.anonymous_pins import list_obsolete_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.store.core.kept_records import KeptTask
 from dray.scheduler.store.core.keys import (
     assignment_key,
     cron_key,
@@ -38,7 +39,6 @@ from dray.scheduler.store.core.keys import (
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
-    KeptTask,
     NodeVerdict,
     RolloutVerdict,
     RunVerdict,

@@ -198,8 +198,9 @@ def _edits_for_action(
         return (StopTaskEdit(action.old_node_id, action.old_task_id),)
     if target is None:
         return ()
+    stop = isinstance(action, CreateTask) and action.is_stopped
     task = TaskAssignment(
-        action.task_id, action.slot, action.service_revision, epoch, gpu_ids=target.gpu_ids
+        action.task_id, action.slot, action.service_revision, epoch, stop, target.gpu_ids
     )
     add = AddTaskEdit(target.node_id, task)
     if isinstance(action, MoveTask) and _is_old_task_lost(snapshot, observed, action):

@@ -327,6 +327,8 @@ class ClusterState:
         record = self.snapshot.services.get(key)
         if record is None or record.spec.dray.schedule:  # then only its runs have tasks
             return ()
+        if self.snapshot.awaits_container(record):
+            return (1,)
         if record.spec.mode.kind in _REPLICATED_KINDS:
             return range(1, record.spec.mode.replicas + 1)
         if record.spec.mode.kind is not ServiceModeKind.GLOBAL_JOB:

@@ -29,6 +29,7 @@ from dray.scheduler.store.core import records
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.dns_records import DnsZoneRecord, DnsZoneStatus
 from dray.scheduler.store.core.image_records import TagPinsRecord
+from dray.scheduler.store.core.kept_records import KeptTask
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
 from dray.scheduler.store.core.volume_records import (
@@ -130,7 +131,7 @@ class KeyKind(enum.Enum):
     REQUEST = "requests", 1, records.RequestRecord
     ASSIGNMENT = "assignments", 1, Assignment, "assignments"
     JOB = "status/jobs", 3, records.JobVerdict, "job_verdicts", _parse_slot
-    KEPT_TASK = "status/kept", 3, records.KeptTask, "kept_tasks", _parse_slot
+    KEPT_TASK = "status/kept", 3, KeptTask, "kept_tasks", _parse_slot
     VOLUME = "status/volumes", 2, records.VolumePin, "volume_pins", VolumeKey
     DATABASE = "status/databases", 3, DatabasePin, "database_pins", _parse_slot
     ROLLOUT = "status/rollouts", 2, records.RolloutVerdict, "rollouts", ServiceKey

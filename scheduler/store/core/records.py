@@ -13,7 +13,6 @@ from typing import ClassVar
 from dray.model import (
     ContentRef,
     EnvVar,
-    Epoch,
     Event,
     GossipKey,
     JobRun,
@@ -23,7 +22,6 @@ from dray.model import (
     ServiceKey,
     ServiceRevision,
     SlotKey,
-    TaskAssignment,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
@@ -405,28 +403,6 @@ class VolumePin:
     def is_reverting(self) -> bool:
         """Whether a snapshot has yet to replace its data."""
         return bool(self.replication and self.replication.reverting_to) and not self.is_removed
-
-
-@dataclass(frozen=True, slots=True)
-class KeptTask:
-    """A stopped task whose container its node keeps, so that the slot can start in it again.
-
-    Attributes:
-        task_id: The task, which is assigned again under this id.
-        service_revision: A revision of its service that makes this container.
-        is_restarting: It was stopped only to start again at once, so it needs no placement.
-    """
-
-    slot: SlotKey
-    task_id: TaskId
-    node_id: NodeId
-    service_revision: ServiceRevision
-    gpu_ids: tuple[str, ...] = ()
-    is_restarting: bool = False
-
-    def to_assignment(self) -> TaskAssignment:
-        """Return it as its node had it, but without an epoch."""
-        return TaskAssignment(self.task_id, self.slot, self.service_revision, Epoch(0, 0))
 
 
 @dataclass(frozen=True, slots=True)

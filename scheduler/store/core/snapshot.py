@@ -30,13 +30,13 @@ from dray.model import (
 from dray.names import NodeId, SchedulerId
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.dns_records import DnsZoneRecord, DnsZoneStatus
+from dray.scheduler.store.core.kept_records import KeptTask
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
     CronVerdict,
     DeployKeyRecord,
     IngressKey,
     JobVerdict,
-    KeptTask,
     LeaderRecord,
     MoveRecord,
     MovesRecord,
@@ -222,6 +222,13 @@ class Snapshot:
     protection: ProtectionRecord | None = None
     entry: EntrySettings | None = None
     entry_decision: EntryDecision | None = None
+
+    def awaits_container(self, record: ServiceRecord) -> bool:
+        """Return whether a stopped service is to have a container, and no node keeps one."""
+        if not record.creates_container:
+            return False
+        kept = self.kept_tasks.get(SlotKey(record.project, record.spec.name, 1))
+        return kept is None or kept.service_revision != record.revision
 
     def service_revision(self, key: ServiceKey, revision: ServiceRevision) -> ServiceRecord | None:
         """Return a revision of a service, the newest or an older one; None: it is not kept."""

@@ -1195,6 +1195,8 @@ class KeptTask(_message.Message):
     SERVICE_REVISION_FIELD_NUMBER: _builtins.int
     GPU_IDS_FIELD_NUMBER: _builtins.int
     IS_RESTARTING_FIELD_NUMBER: _builtins.int
+    IS_STARTABLE_FIELD_NUMBER: _builtins.int
+    IS_START_REFUSED_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task, which is assigned again under this id."""
     node_id: _builtins.bytes
@@ -1203,6 +1205,10 @@ class KeptTask(_message.Message):
     """A revision of its service that makes this container."""
     is_restarting: _builtins.bool
     """It was stopped only to start again at once, so it needs no placement."""
+    is_startable: _builtins.bool
+    """A `docker start` of its container starts its service."""
+    is_start_refused: _builtins.bool
+    """Such a start was refused, so it is not startable until its service changes."""
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
         """The slot."""
@@ -1220,10 +1226,12 @@ class KeptTask(_message.Message):
         service_revision: _builtins.int = ...,
         gpu_ids: _abc.Iterable[_builtins.str] | None = ...,
         is_restarting: _builtins.bool = ...,
+        is_startable: _builtins.bool = ...,
+        is_start_refused: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["slot", b"slot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["gpu_ids", b"gpu_ids", "is_restarting", b"is_restarting", "node_id", b"node_id", "service_revision", b"service_revision", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gpu_ids", b"gpu_ids", "is_restarting", b"is_restarting", "is_start_refused", b"is_start_refused", "is_startable", b"is_startable", "node_id", b"node_id", "service_revision", b"service_revision", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

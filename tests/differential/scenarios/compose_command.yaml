@@ -118,7 +118,25 @@ compose-create-starts-nothing:
     - compose ps -q; compose ps -a --format '{{.Name}} {{.State}}'
     - {do: compose start, differs: {create-makes-no-container: [containers]}}
     - compose --dry-run create --build --force-recreate >&2; compose create --no-recreate --scale web=2
-    - {do: compose up --no-start later, differs: {create-makes-no-container: [containers]}}
+    - compose up --no-start later
+
+compose-obeys-docker-stop-and-start:
+  compose:
+    services:
+      db: {<<: *idle, restart: unless-stopped, volumes: ["data:/data"], deploy: {placement: {constraints: [node.hostname == host1]}}}
+      web: {<<: *idle, depends_on: [db], deploy: {placement: {constraints: [node.hostname == host1]}}}
+    volumes: {data: {}}
+  files:
+    runs: "#!/bin/sh\ncompose ps --services --status running | grep -qx $1\n"
+  steps:
+    - compose create
+    - docker start $PROJECT-web-1; docker exec $PROJECT-web-1 true; eventually ./runs web
+    - compose up -d
+    - docker stop $PROJECT-db-1; eventually sh -c '! ./runs db'; compose exec -T web true
+    - docker start $PROJECT-db-1; eventually ./runs db; compose exec -T db touch /data/file
+    - docker restart $PROJECT-db-1; eventually compose exec -T db true; eventually ./runs db
+    - docker stop $PROJECT-db-1; eventually sh -c '! ./runs db'; compose up -d
+    - compose stop db; docker start $PROJECT-db-1; docker exec $PROJECT-db-1 ls /data; eventually ./runs db
 
 compose-scale-applies-the-file:
   compose: {services: {web: *idle}}

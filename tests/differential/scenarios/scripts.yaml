@@ -262,8 +262,8 @@ script-b08:
   steps:
     - *start
     - docker exec ${PROJECT}_db cat /data/table | gzip >dump.gz; zcat dump.gz
-    - do: compose down -v; compose pull; compose create; docker start ${PROJECT}_db >&2; zcat dump.gz | docker exec -i ${PROJECT}_db sh -c 'cat >/data/table'; compose up -d
-      differs: {create-makes-no-container: [volumes]}
+    - compose down -v; compose pull; compose create; docker start ${PROJECT}_db >&2; zcat dump.gz | docker exec -i ${PROJECT}_db sh -c 'cat >/data/table'; compose up -d
+    - docker exec ${PROJECT}_db cat /data/table
 
 script-c01:
   compose: *pulled

@@ -145,6 +145,28 @@ async def test_a_missing_device_is_refused(rig: DockerRig) -> None:
         assert refused.kind is RefusalKind.DEVICE_MISSING
 
 
+async def test_only_docker_stop_counts_as_a_stop(rig: DockerRig) -> None:
+    """A signal does not, nor does the stop of an earlier run or of an earlier engine."""
+    sleeper = Program(("sleep", "600"), CHILD)
+
+    async def end(runtime, container_id, path):
+        await runtime._client.call("POST", f"/containers/{container_id}/{path}")
+        return await runtime.wait(container_id)
+
+    async with rig.runtime() as runtime:
+        container_id = await running(runtime, rig.request(sleeper))
+        exited = await end(runtime, container_id, "stop?t=0")
+        assert await runtime.was_stopped(exited)
+        await runtime.start(container_id, last_started_unix_s=exited.started_unix_s)
+        exited = await end(runtime, container_id, "kill")
+        assert not await runtime.was_stopped(exited)
+        await runtime.start(container_id, last_started_unix_s=exited.started_unix_s)
+        exited = await end(runtime, container_id, "stop?t=0")
+        await rig.go_away()
+        await rig.come_back()
+        assert not await runtime.was_stopped(exited)
+
+
 async def test_an_oom_kill_is_reported_as_such(rig: DockerRig) -> None:
     """The kernel's kill shows as such, with its event."""
     async with rig.runtime() as runtime, runtime.events() as events:

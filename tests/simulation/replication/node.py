@@ -46,6 +46,7 @@ class SimNode:
         self.images: dict[str, str] = {}  # their ids by name
         self.is_image_disk_broken = False
         self.damages_copies = False
+        self.has_kept_container = False
         self.life = 0
         self.peer: SimPeer | None = None
         self.handover: Handover | None = None  # while its host shuts down

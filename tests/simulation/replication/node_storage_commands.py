@@ -23,7 +23,12 @@ def serve(node: SimNode, request: OpenRelay, archive: bytes) -> Iterator[object]
     node.flush()
     if request.storage:
         yield StorageAnswer(
-            volumes=tuple(StoredVolume(name, users=node.list_users(name)) for name in volumes)
+            volumes=tuple(
+                StoredVolume(
+                    name, users=node.list_users(name), has_kept_container=node.has_kept_container
+                )
+                for name in volumes
+            )
         )
     elif request.remove_storage:
         for name in request.remove_storage.volumes:

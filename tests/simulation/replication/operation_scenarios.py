@@ -376,6 +376,18 @@ async def interrupt(world, scenario: Scenario, step: Step, fault: str, commands:
     return play
 
 
+async def keep_container(world, scenario: Scenario, removal_s: float) -> Play:
+    """Play a scenario whose source needs that long to remove the service's stopped container."""
+    play = await _set_up(world, scenario)
+    play.source.has_kept_container = True
+    play.begin()
+    await asyncio.sleep(removal_s)
+    assert world.checker.home is play.source
+    play.source.has_kept_container = False
+    await _finish(world, [play])
+    return play
+
+
 async def overlap(world, first: Scenario, second: Scenario, step: Step) -> None:
     """Play a scenario, and cause a second one as it enters a step."""
     if second.needs_stop:  # it takes one volume, and the user would repeat it for the other

@@ -152,3 +152,14 @@ def test_the_checker_detects_each_broken_rule(monkeypatch, name, broken, kind):
         lambda world: operation_scenarios.interrupt(world, scenario, step, "client gone", 0)
     )
     assert violations[0].startswith(kind)
+
+
+@pytest.mark.parametrize("name", ["move", "transfer"])
+@pytest.mark.parametrize(("removal_s", "has_moved"), [(20.0, True), (60.0, False)])
+def test_a_move_waits_until_docker_can_start_no_container_on_its_source(name, removal_s, has_moved):
+    """The writes of that container would stay behind."""
+    violations, played = play(
+        lambda world: operation_scenarios.keep_container(world, SCENARIOS[name], removal_s)
+    )
+    assert not violations
+    assert (played.world.checker.home is played.target) == has_moved

@@ -164,12 +164,13 @@ class Rig:
         parts: ProjectParts | None = None,
         epoch: Epoch = EPOCH,
         kept: tuple[TaskId, ...] = (),
+        startable: tuple[TaskId, ...] = (),
     ) -> RejectedAssignment | None:
         """Tell the agent what to run."""
         self.revision += 1
         specs = entries or (an_entry(),)
         revision = StoreRevision(self.revision)
-        assignment = Assignment(CLUSTER, NODE, epoch, revision, tasks, specs, kept)
+        assignment = Assignment(CLUSTER, NODE, epoch, revision, tasks, specs, kept, startable)
         return await self.agent.apply_assignment(assignment, [parts or ProjectParts("shop")])
 
     def report(self, number: int = 1) -> AttemptReport | None:

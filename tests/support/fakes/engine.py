@@ -212,6 +212,7 @@ class FakeEngine:
         self.image_volumes: dict[str, tuple[str, ...]] = {}
         self.image_healthchecks: dict[str, Healthcheck] = {}
         self.loaded: dict[str, str] = {}
+        self.stopped_runs: set[tuple[str, float]] = set()
         self.registry: dict[str, str] = {}
         self.volumes: dict[str, str] = {}
         self.volume_labels: dict[str, StringMap] = {}
@@ -271,6 +272,11 @@ class FakeEngine:
             container.oom_killed = True
             self.emit(RuntimeEventKind.OOM, container)
         self._end(container, exit_code)
+
+    def stop_by_user(self, container_id: str) -> None:
+        """End a running container as `docker stop` does."""
+        self.stopped_runs.add((container_id, self.containers[container_id].started_unix_s))
+        self.end(container_id, 0)
 
     def set_health(self, container_id: str, health: Health, reason: str = "") -> None:
         """Change the health of a container, with the failure of its check."""

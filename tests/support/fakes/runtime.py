@@ -294,6 +294,10 @@ class FakeRuntime:
                 container = await self._find(container_id)
         return None if container is None else container.seen()
 
+    async def was_stopped(self, exited: Container) -> bool:
+        """Return whether a test has ended the container's last run as `docker stop` does."""
+        return (exited.container_id, exited.started_unix_s) in self._engine.stopped_runs
+
     async def was_oom_killed(self, container_id: str) -> bool:
         """Return whether a test marked the container as OOM-killed."""
         container = await self._find(container_id)
@@ -563,11 +567,12 @@ class FakeRuntime:
         volumes = []
         for name in sorted(engine.volumes):
             labels = dict(engine.volume_labels.get(name, ()))
-            slots = (
+            users = list(engine.users(name))
+            slots = [
                 user.request.identity.slot
-                for user in engine.users(name)
+                for user in users
                 if user.is_running or user.container_id not in self._kept_ids
-            )
+            ]
             volumes.append(
                 StoredVolume(
                     name,
@@ -577,6 +582,7 @@ class FakeRuntime:
                     engine.now_unix_s(),
                     0 if with_sizes else None,
                     tuple(f"{slot.project}/{slot.service}.{slot.slot}" for slot in slots),
+                    has_kept_container=len(slots) < len(users),
                 )
             )
         return StorageAnswer(tuple(images), tuple(volumes), 0 if with_sizes else None)

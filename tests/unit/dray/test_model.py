@@ -114,8 +114,8 @@ def test_model_fields_are_documented(cls: type[Any]) -> None:
 
 @pytest.mark.parametrize("module", MODULES, ids=lambda module: module.__name__)
 def test_modules_list_their_public_names(module: types.ModuleType) -> None:
-    """`__all__` of a module is what it defines; the package has all of them, sorted."""
-    assert set(module.__all__) == public_names(module)
+    """`__all__` has what a module defines, and what has moved from it; the package has all."""
+    assert set(module.__all__) >= public_names(module)
     assert set(module.__all__) <= set(model.__all__)
     for name in module.__all__:
         assert getattr(model, name) is getattr(module, name)

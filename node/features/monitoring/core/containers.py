@@ -52,7 +52,10 @@ _WORKING_SET: Final = _define(
 _RSS: Final = _define("memory_rss", "Anonymous memory, in bytes.")
 _CACHE: Final = _define("memory_cache", "Cached files, in bytes.")
 _MEMORY_LIMIT: Final = _define("spec_memory_limit_bytes", "Its memory limit; 0: none.")
-_OOM_KILLS: Final = _define("oom_events_total", "Its processes that were killed for memory.")
+_OOM_KILLS: Final = _define(
+    "oom_events_total",
+    "Number of the container's processes that were killed because memory ran out.",
+)
 _THREADS: Final = _define("threads", "Threads of all its processes.")
 _READ: Final = _define("fs_reads_bytes_total", "Bytes read from all block devices.")
 _WRITTEN: Final = _define("fs_writes_bytes_total", "Bytes written to all block devices.")

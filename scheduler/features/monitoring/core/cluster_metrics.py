@@ -24,7 +24,9 @@ _PROBLEM: Final = MetricSpec(
     "1 for each problem that has lasted long enough for an alert, also if it is silenced.",
     ("kind", "project", "subject"),
 )
-_PROBLEMS: Final = MetricSpec("dray_problems", "Number of such problems.")
+_PROBLEMS: Final = MetricSpec(
+    "dray_problems", "Number of problems that have lasted long enough for an alert."
+)
 _NODE_READY: Final = MetricSpec("dray_cluster_node_ready", "1 while a node is ready.", ("node",))
 _DESIRED: Final = MetricSpec(
     "dray_service_replicas_desired",

@@ -17,6 +17,7 @@ from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.deploy.directories.shipping import Shipping
 from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.prepull import prepull_images
+from dray.deploy.images.rebuilt_tags import describe_rebuilt_image, find_rebuilt_images
 from dray.errors import DrayError, InvalidRequest
 from dray.model import ProjectSpec
 from dray.scheduler.access.core.permissions import Right, Rule
@@ -167,6 +168,11 @@ class ComposeDeployer(Handlers):
         project = await pin_images(
             calls, loaded.project, logins, notices.append, pull=loaded.pull, clock=clock
         )
+        snapshot = self._environment.mirror.snapshot
+        if project.name in snapshot.projects:
+            deployed = project_spec(snapshot, project.name)
+            rebuilt = await find_rebuilt_images(calls, project.services, deployed)
+            notices += [describe_rebuilt_image(*item) for item in rebuilt.items()]
         warnings += format_notices(notices, is_labelled=False)
         if not request.write.dry_run:
             warnings += await prepull_images(calls, None, project, logins, _PULL_TIMEOUT_S)
@@ -254,10 +260,12 @@ class SchedulerImageCalls:
             request, self.app.get(NodeHandlers).list_nodes, views.ListNodesResponse, "nodes"
         )
 
-    async def list_tasks(self, project: str, services: Sequence[str]) -> views.ListTasksResponse:
+    async def list_tasks(
+        self, project: str, services: Sequence[str], *, with_history: bool = False
+    ) -> views.ListTasksResponse:
         """Return the tasks of a project's services."""
         request = cluster_pb2.ListTasksRequest(
-            header=self.header, project=project, services=services
+            header=self.header, project=project, services=services, with_history=with_history
         )
         return await self._list(
             request, self.app.get(ProjectReadHandlers).list_tasks, views.ListTasksResponse, "tasks"

@@ -31,7 +31,10 @@ from dray.scheduler.features.volumes.layer_checks import require_no_layer_databa
 from dray.scheduler.features.volumes.lease_sync import LeaseSync
 from dray.scheduler.features.volumes.rounds import run_round
 from dray.scheduler.features.volumes.start_checks import prepare_target
-from dray.scheduler.features.volumes.steps.transfers import list_stored_volumes
+from dray.scheduler.features.volumes.steps.transfers import (
+    list_stored_volumes,
+    require_no_kept_container,
+)
 from dray.scheduler.features.volumes.term import PinChange, Term
 from dray.scheduler.planning.reconcile.data.handovers import list_preparing_moves
 from dray.scheduler.planning.replication.drains import explain_immovable
@@ -142,6 +145,7 @@ async def send_last_changes(attempt: Attempt) -> None:
     """
     stored = await list_stored_volumes(attempt.term, attempt.pins[0].node_id)
     for volume in filter(None, (stored.get(pin.volume) for pin in attempt.pins)):
+        require_no_kept_container(volume)
         if tasks := [user for user in volume.users if "/" in user]:  # PROJECT/SERVICE.SLOT
             raise FailedPrecondition(f"{tasks[0]} has not stopped", retryable=True)
     snapshot_id = await _send_snapshot(attempt)

@@ -162,12 +162,19 @@ async def _confirm_unused(attempt: Attempt) -> None:
     stored = (await list_stored_volumes(attempt.term, pin.node_id)).get(pin.volume)
     if stored is None:
         raise NotFound(f"{attempt.term.view().name_of(pin.node_id)} no longer has {pin.volume}")
+    require_no_kept_container(stored)
     if stored.users:
         raise FailedPrecondition(
             f"{', '.join(stored.users)} uses the volume",
             retryable=all("/" in user for user in stored.users),  # a task's is being removed
             hint="remove that container first, even if it has stopped",
         )
+
+
+def require_no_kept_container(volume: StoredVolume) -> None:
+    """Raise a retryable error until the node has removed a container that `docker start` finds."""
+    if volume.has_kept_container:
+        raise FailedPrecondition(f"a stopped container still has {volume.name}", retryable=True)
 
 
 def _locate(attempt: Attempt, node_id: NodeId) -> VolumeTarget:

@@ -131,6 +131,7 @@ class NodeObservation:
     floating: FloatingReport | None = None
     damaged_objects: tuple[DamagedObject, ...] = ()
     conflicts: tuple[ContainerConflict, ...] = ()
+    started_kept_tasks: tuple[TaskId, ...] = ()
 
     @property
     def is_shutting_down(self) -> bool:

@@ -40,8 +40,9 @@ from dray.scheduler.planning.reconcile.inputs.observed import (
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.reconcile.node_checks import NodeNeed
 from dray.scheduler.planning.wall_clock import ObservedAttempt
+from dray.scheduler.store.core.kept_records import KeptTask
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
-from dray.scheduler.store.core.records import JobVerdict, KeptTask, MovesRecord
+from dray.scheduler.store.core.records import JobVerdict, MovesRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.wire_versions import WireMinor
 
@@ -247,6 +248,11 @@ class PlanningContext:
         """Whether any container is known to hold a database, or cannot be inspected."""
         return any(node.layers for node in self.observed.nodes.values())
 
+    def is_started_by_user(self, task: KeptTask) -> bool:
+        """Return whether a kept task's container runs with the leader's permission."""
+        node = self.node_observation(task.node_id)
+        return task.is_startable and node is not None and task.task_id in node.started_kept_tasks
+
     def list_kept_tasks(self, service: ServiceKey) -> Mapping[SlotKey, KeptTask]:
         """Return the stopped tasks of a service whose containers are kept."""
         return self._kept_tasks_by_service.get(service, {})
@@ -376,8 +382,12 @@ class PlanningContext:
         is_success = attempt.state is AttemptState.COMPLETED
         has_exited = is_success or attempt.state is AttemptState.FAILED
         is_job = record.spec.mode.kind in JOB_KINDS
-        rule = record.spec.task.restart
-        return is_job or not has_exited or not rule.always_restarts(is_success=is_success)
+        earlier = self.snapshot.service_revision(service, task_revision) or record
+        old, new = (
+            r.spec.task.restart.always_restarts(is_success=is_success) for r in (earlier, record)
+        )
+        # If the old policy restarts it too, it is `docker stop` that has left it exited.
+        return is_job or not has_exited or old or not new
 
 
 @dataclass(frozen=True, slots=True)

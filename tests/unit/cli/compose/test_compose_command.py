@@ -110,6 +110,17 @@ def test_a_first_deployment_ends_when_its_containers_have_started():
     assert wait([replace(web, failed=1)], [rejected]) is WaitOutcome.FAILED
 
 
+@pytest.mark.parametrize(("health", "count"), [(Health.STARTING, 1), (Health.HEALTHY, 2)])
+def test_a_container_that_is_not_ready_yet_causes_no_warning(health, count):
+    """Cron would mail it after every start. The service's other problems are still printed."""
+    web = replace(a_service_view(state=SlotState.RUNNING), problems=("waits", "no certificate"))
+    progress = RolloutTracker({"web": web.record.revision}, starts=StartTracker())
+    task = a_task_view(report={"health": health}, reason="waits")
+    progress.apply_changes([ObjectChange(service=web), ObjectChange(task=task)])
+    assert (progress.outcome(), len(progress.warning_lines())) == (WaitOutcome.CONVERGED, count)
+    assert progress.warning_lines()[-1] == "web: no certificate"
+
+
 def test_an_update_is_awaited_until_it_can_no_longer_be_rolled_back():
     """Neither the old container nor a new one that has just started ends the wait."""
     web = a_service_view(revision=2, state=SlotState.RUNNING)

@@ -12,7 +12,7 @@ from dray.compose import Build, Loaded
 from dray.deploy.images import published
 from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.image_pins import pin_images
-from dray.deploy.images.node_tags import find_rebuilt_images
+from dray.deploy.images.rebuilt_tags import find_rebuilt_images
 from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
 from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
 from dray.views import (

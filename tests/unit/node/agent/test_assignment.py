@@ -224,6 +224,12 @@ def test_a_task_waits_for_its_local_dependencies(
     assert find_unmet_dependency([Dependency("db", condition)], "other", local) == ""
 
 
+def test_a_task_does_not_wait_for_a_dependency_that_a_user_has_stopped() -> None:
+    """After a reboot it starts, as under Compose."""
+    local = {ServiceKey("shop", "db"): [a_state(1, AttemptState.FAILED, is_stopped_by_user=True)]}
+    assert not find_unmet_dependency([Dependency("db", DependencyCondition.STARTED)], "shop", local)
+
+
 @pytest.mark.parametrize(
     ("attempt", "job_state", "waits"),
     [

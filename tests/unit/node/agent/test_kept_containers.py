@@ -32,12 +32,17 @@ from dray.node.agent.core.task_events import ClockReading
 from dray.node.agent.tasks.contents import Content
 from dray.node.runtime.interface import Container, ContainerIdentity, ContainerState, LogStream
 from dray.views import LogLine, LogQuery
-from tests.support.clusters.node_agent import CLUSTER, a_task, an_entry
-from tests.support.deadlines import HANG_TIMEOUT_S
+from tests.support.clusters.node_agent import CLUSTER, a_task
 from tests.unit.node.agent.agent_harness import FakeRig, lengthen_log_tail_timeout
+from tests.unit.node.agent.kept_containers import (
+    RUNNING,
+    TASK,
+    keeping,
+    run_first,
+    stop_and_keep,
+    wait_for_engine,
+)
 
-RUNNING = AttemptState.RUNNING
-TASK = a_task()
 NO_RESTART = RestartPolicy(RestartCondition.NONE)
 
 
@@ -47,32 +52,6 @@ def rig(tmp_path):
     rig = FakeRig(tmp_path / "node")
     rig.engine.now_unix_s = SystemClock().unix_s  # the agent finds runs in a log by its own clock
     return rig
-
-
-def keeping(service="web", **changes):
-    """Return the definition of a service that keeps its containers."""
-    return an_entry(service, keeps_container=True, **changes)
-
-
-async def run_first(rig, entry, parts=None):
-    """Start the task, and return its container's id."""
-    await rig.assign(TASK, entries=(entry,), parts=parts)
-    return (await rig.reached(RUNNING)).container_id
-
-
-async def stop_and_keep(rig, entry):
-    """Stop the task and unassign it, as the leader does for `dray stop`."""
-    await rig.assign(a_task(stop=True), entries=(entry,))
-    await rig.reached(AttemptState.STOPPED)
-    await rig.assign(kept=(TASK.task_id,))
-    await rig.gone()
-
-
-async def wait_for_engine(rig, holds):
-    """Wait until a condition holds for the engine's containers."""
-    async with asyncio.timeout(HANG_TIMEOUT_S):
-        while not holds():
-            await rig.engine.change()
 
 
 async def test_a_crash_restarts_the_container_and_counts_without_a_pull(rig):

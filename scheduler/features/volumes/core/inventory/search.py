@@ -126,7 +126,7 @@ def plan_search(before: Snapshot, after: Snapshot, project: str) -> DataSearch |
     changed = {
         record.spec.name: record
         for record in records
-        if is_active(record) and old.get(record.spec.name) != record
+        if (is_active(record) or record.creates_container) and old.get(record.spec.name) != record
     }
     if not changed:
         return None

@@ -12,14 +12,17 @@ from dray.model import (
     AttemptState,
     Availability,
     NodeCondition,
+    ProjectSource,
     ServiceKey,
     VolumeLoss,
 )
+from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import DeleteVerdict, NodeObservation, StoreVerdict
 from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
-from dray.scheduler.store.core.records import JobVerdict, KeptTask, ProjectRecord, VolumePin
+from dray.scheduler.store.core.kept_records import KeptTask
+from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import DatabasePin, VolumeOperation
 from tests.support.builders import a_record, node_id
@@ -39,6 +42,7 @@ class Cluster(Leader):
         project = replace(load_project(text + "volumes: {data: {name: data}}"), name="shop")
         self.snapshot = replace(self.snapshot, projects={"shop": ProjectRecord(project)})
         self.conditions, self.exits, self.lingering, self.notes = {}, {}, {}, []
+        self.started = ()
         self.is_slow_to_forget, self.layers, self.has_reported_layers = False, {}, True
         self.ask(*map(a_record, project.services))
         self.settle()
@@ -62,6 +66,7 @@ class Cluster(Leader):
                 has_reported_all_attempts=True,
                 layers=self.layers,
                 has_reported_layers=self.has_reported_layers,
+                started_kept_tasks=self.started,
             )
             for key, info in self.infos.items()
         }
@@ -107,6 +112,18 @@ class Cluster(Leader):
         """Return the tasks that nodes are told to keep."""
         pushes = (build_assignment_push(self.snapshot, node) for node in self.snapshot.assignments)
         return {task_id for push in pushes for task_id in push.assignment.kept_task_ids}
+
+    def use_compose_names(self):
+        """Make the project one that `dray compose` has deployed."""
+        record = replace(
+            self.snapshot.projects["shop"], source=ProjectSource(has_compose_names=True)
+        )
+        self.snapshot = replace(self.snapshot, projects={"shop": record})
+
+    def list_startable(self):
+        """Return the tasks whose containers a user may start."""
+        pushes = (build_assignment_push(self.snapshot, node) for node in self.snapshot.assignments)
+        return {task_id for push in pushes for task_id in push.assignment.startable_task_ids}
 
     def revise(self, spec=None, **fields):
         """Store the next revision of web."""
@@ -245,9 +262,12 @@ def test_an_older_node_is_not_restarted_in_place():
     assert cluster.notes == [reasons.RestartUnsupported(cluster.snapshot.nodes[node].name)]
 
 
-@pytest.mark.parametrize(("kind", "is_kept"), [("restore", True), ("conversion", False)])
+@pytest.mark.parametrize(
+    ("kind", "is_kept"),
+    [(Kind.RESTORE, True), (Kind.CONVERT, False), (Kind.MOVE, False), (Kind.TRANSFER, False)],
+)
 def test_a_pause_keeps_the_container_unless_the_engine_must_remove_its_volume(kind, is_kept):
-    """A restore writes into the volume; a conversion replaces it."""
+    """A restore writes into the volume; the others leave it behind."""
     cluster = Cluster("volumes: [data:/data]")
     before = cluster.locate()
     cluster.set_pin(operation=VolumeOperation("1", kind, "copying", is_holding=True))
@@ -363,3 +383,91 @@ def test_a_service_is_replaced_like_the_owner_of_its_namespace():
       d: {image: d, depends_on: [a]}
     """
     assert [spec.name for spec in load_project(text).services if spec.keeps_containers] == ["d"]
+
+
+def test_a_created_service_gets_one_container_and_starts_in_it():
+    """Its volume is pinned beside that container, and its task holds no capacity meanwhile."""
+    cluster = Cluster("volumes: ['data:/data'], deploy: {replicas: 0}")
+    cluster.revise(stopped_replicas=1, creates_container=True)
+    [step] = cluster.round().steps
+    assert [task.stop for task in cluster.tasks()] == [True]
+    [(task_id, node)] = cluster.locate().items()
+    cluster.settle()
+    assert (cluster.locate(), cluster.list_kept()) == ({}, {task_id})
+    assert cluster.snapshot.volume_pins[DATA].node_id == node
+    spec = cluster.snapshot.services[WEB].spec.scaled(1)
+    cluster.revise(spec, stopped_replicas=0, creates_container=False)
+    cluster.settle()
+    assert cluster.locate() == {step.action.task_id: node}
+
+
+@pytest.mark.parametrize(
+    ("options", "is_named", "is_startable"),
+    [
+        ("", True, True),
+        ("", False, False),
+        ("deploy: {replicas: 2}", True, False),
+        ("x-dray: {singleton: true}", True, False),
+    ],
+)
+def test_docker_may_start_only_a_single_replica_with_a_name(options, is_named, is_startable):
+    """A start of one container must not start others, or one that needs a lease."""
+    cluster = Cluster(options)
+    if is_named:
+        cluster.use_compose_names()
+    cluster.stop()
+    assert cluster.list_kept()
+    assert bool(cluster.list_startable()) == is_startable
+
+
+def test_docker_may_not_start_a_container_whose_volume_or_node_is_busy():
+    """Its writes would be lost in a move or a restore."""
+    cluster = Cluster("volumes: ['data:/data']")
+    [node] = cluster.locate().values()
+    cluster.use_compose_names()
+    cluster.stop()
+    cluster.set_pin(operation=VolumeOperation("1", "restore", "copying"))
+    assert not cluster.list_startable()
+    cluster.set_pin(operation=None)
+    assert cluster.list_startable()
+    cluster.set_availability(node, Availability.DRAIN)
+    cluster.settle()
+    assert not cluster.list_startable()
+
+
+def test_a_refused_start_is_allowed_again_after_a_change():
+    """Until then the node keeps the container stopped."""
+    cluster = Cluster()
+    cluster.use_compose_names()
+    cluster.stop()
+    kept = cluster.snapshot.kept_tasks
+    refused = {slot: replace(task, is_start_refused=True) for slot, task in kept.items()}
+    cluster.snapshot = replace(cluster.snapshot, kept_tasks=refused)
+    cluster.settle()
+    assert not cluster.list_startable()
+    cluster.revise()
+    cluster.settle()
+    assert cluster.list_startable()
+
+
+def test_a_container_that_a_user_has_started_waits_for_no_dependency():
+    """It runs already, and would otherwise have no endpoint."""
+    cluster = Cluster("depends_on: [db]", "db: {image: db}")
+    before, db = cluster.locate("web"), cluster.snapshot.services[ServiceKey("shop", "db")]
+    cluster.use_compose_names()
+    cluster.stop()
+    cluster.snapshot = replace(cluster.snapshot, services={WEB: cluster.snapshot.services[WEB]})
+    cluster.settle()
+    cluster.started = tuple(before)
+    cluster.ask(replace(db, revision=2))
+    cluster.revise(cluster.snapshot.services[WEB].spec.scaled(1), stopped_replicas=0)
+    cluster.round()
+    assert cluster.locate("web") == before
+
+
+def test_a_task_that_docker_has_stopped_starts_again_in_its_container():
+    """Its policy has not changed, so that is no reason to replace it."""
+    cluster = Cluster("restart: always")
+    before = cluster.locate()
+    cluster.exits = dict.fromkeys(before, AttemptState.FAILED)
+    assert cluster.restart() == sorted(before)

@@ -19,7 +19,8 @@ from dray.model import (
 from dray.scheduler.planning.reconcile import ActionReason, CreateTask, DeleteVerdict, MoveTask
 from dray.scheduler.planning.reconcile.kept_tasks import keep_stopped_tasks
 from dray.scheduler.planning.reconcile.services import ServicePlan
-from dray.scheduler.store.core.records import KeptTask, VolumePin
+from dray.scheduler.store.core.kept_records import KeptTask
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from tests.support.builders import (
     a_key,

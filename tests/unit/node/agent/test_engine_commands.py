@@ -1,0 +1,139 @@
+"""`docker stop` and `docker start` work on the containers that have Compose's names."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import AttemptState, ProjectParts, RestartCondition, RestartPolicy
+from dray.node.agent.disk.data_directory import DataDirectory
+from dray.node.runtime.interface import ContainerState
+from tests.support.clusters.node_agent import a_task
+from tests.unit.node.agent.agent_harness import FakeRig
+from tests.unit.node.agent.kept_containers import (
+    RUNNING,
+    TASK,
+    keeping,
+    run_first,
+    stop_and_keep,
+    wait_for_engine,
+)
+
+NAMED = ProjectParts("shop", has_compose_names=True)
+FAILED = AttemptState.FAILED
+IDS = (TASK.task_id,)
+
+
+@pytest.fixture
+def rig(tmp_path):
+    """Return a node with a fake engine."""
+    return FakeRig(tmp_path / "node")
+
+
+async def test_a_stopped_container_waits_for_its_start_also_across_daemons(rig):
+    """A script copies its files meanwhile."""
+    async with rig.daemon():
+        container = rig.engine.containers[await run_first(rig, keeping(), NAMED)]
+        rig.engine.stop_by_user(container.container_id)
+        report = await rig.reached(FAILED)
+        assert "docker stop" in report.reason
+        assert not report.next_attempt_unix_s
+    async with rig.daemon():
+        assert not (await rig.reached(FAILED)).next_attempt_unix_s
+        rig.engine.start(container)
+        started_unix_s = container.started_unix_s
+        report = await rig.reached(RUNNING, attempt=2)
+        assert (report.started_unix_s, report.restarts_total) == (started_unix_s, 0)
+
+
+async def test_a_stop_is_noticed_by_the_next_daemon(rig):
+    """An upgrade of dray must not start a database under a backup."""
+    async with rig.daemon():
+        container_id = await run_first(rig, keeping(), NAMED)
+    rig.engine.stop_by_user(container_id)
+    async with rig.daemon():
+        assert not (await rig.reached(FAILED)).next_attempt_unix_s
+
+
+async def test_a_crash_after_a_stop_and_a_start_is_restarted(rig):
+    """The stop concerns only the run that it has ended."""
+    async with rig.daemon():
+        container = rig.engine.containers[await run_first(rig, keeping(), NAMED)]
+        rig.engine.stop_by_user(container.container_id)
+        await rig.reached(FAILED)
+        rig.engine.start(container)
+        await rig.reached(RUNNING, attempt=2)
+        rig.engine.end(container.container_id, 1)
+        await rig.reached(RUNNING, attempt=3)
+
+
+@pytest.mark.parametrize(
+    ("condition", "attempt", "state"),
+    [(RestartCondition.ANY, 2, RUNNING), (RestartCondition.UNLESS_STOPPED, 1, FAILED)],
+)
+async def test_a_reboot_starts_a_stopped_container_as_docker_does(
+    rig, monkeypatch, condition, attempt, state
+):
+    """Only `always` does."""
+    async with rig.daemon():
+        entry = keeping(restart=RestartPolicy(condition))
+        rig.engine.stop_by_user(await run_first(rig, entry, NAMED))
+        await rig.reached(FAILED)
+    monkeypatch.setattr(DataDirectory, "read_boot_id", lambda _: "another boot")
+    async with rig.daemon():
+        assert not (await rig.reached(state, attempt=attempt)).next_attempt_unix_s
+
+
+async def test_other_projects_keep_their_restart_policy(rig):
+    """Programs may rely on that, as in Swarm."""
+    async with rig.daemon():
+        rig.engine.stop_by_user(await run_first(rig, keeping()))
+        await rig.reached(RUNNING, attempt=2)
+
+
+async def test_a_startable_container_runs_until_it_is_assigned(rig):
+    """It is reported meanwhile, and is not started a second time."""
+    async with rig.daemon() as agent:
+        container = rig.engine.containers[await run_first(rig, keeping())]
+        await stop_and_keep(rig, keeping())
+        await rig.assign(kept=IDS, startable=IDS)
+        rig.engine.start(container)
+        await rig.until(agent.tasks.list_started_kept_tasks, "the start is reported")
+        started_unix_s = container.started_unix_s
+        await rig.assign(TASK, entries=(keeping(),))
+        assert (await rig.reached(RUNNING)).started_unix_s == started_unix_s
+        assert not agent.tasks.list_started_kept_tasks()
+
+
+async def test_a_started_container_is_stopped_once_the_leader_forbids_it(rig):
+    """An operation on its volume has begun, or the start was refused."""
+    async with rig.daemon() as agent:
+        container = rig.engine.containers[await run_first(rig, keeping())]
+        await stop_and_keep(rig, keeping())
+        await rig.assign(kept=IDS, startable=IDS)
+        rig.engine.start(container)
+        await rig.until(agent.tasks.list_started_kept_tasks, "the start is reported")
+        await rig.assign(kept=IDS)
+        await wait_for_engine(rig, lambda: not container.is_running)
+        await rig.until(lambda: not agent.tasks.list_started_kept_tasks(), "it is withdrawn")
+
+
+async def test_a_created_task_gets_a_container_that_runs_only_after_a_start(rig):
+    """It arrives with its stop, and returns to that container."""
+    async with rig.daemon():
+        await rig.assign(a_task(stop=True), entries=(replace(keeping(), creates_container=True),))
+        container_id = (await rig.reached(AttemptState.STOPPED)).container_id
+        assert rig.engine.containers[container_id].state is ContainerState.CREATED
+        await rig.assign(kept=IDS)
+        await rig.gone()
+        await rig.assign(TASK, entries=(keeping(),))
+        assert (await rig.reached(RUNNING)).container_id == container_id
+
+
+async def test_a_created_task_without_an_image_fails_once(rig):
+    """Its restart policy does not apply, so it delays no drain."""
+    rig.engine.images.clear()
+    async with rig.daemon():
+        await rig.assign(a_task(stop=True), entries=(replace(keeping(), creates_container=True),))
+        assert not (await rig.reached(AttemptState.REJECTED)).next_attempt_unix_s
