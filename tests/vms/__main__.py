@@ -25,6 +25,7 @@ from tests.vms.reboots import Reboots
 from tests.vms.shared_steps import Story, Transcript
 from tests.vms.start_blank_machines import Empty
 from tests.vms.tour import Tour
+from tests.vms.unedited_jobs import UneditedJobs
 from tests.vms.vpn import Vpn
 
 COUNT: Final = 3  # as in the README
@@ -39,6 +40,7 @@ STORIES: Final = {
     "reboots": Reboots,
     "kernel": Kernel,
     "vpn": Vpn,
+    "jobs": UneditedJobs,
 }
 TRANSCRIPT: Final = Path(f".dev/{NAME.removeprefix('dray-')}.txt")
 
@@ -48,9 +50,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     story = STORIES[options.story]
     is_contained = options.contained or bool(options.emulate_from)
-    machines = Machines(
-        options.count, options.suite, has_dray=story is Moves, is_contained=is_contained
-    )
+    count = 1 if story is UneditedJobs else options.count
+    machines = Machines(count, options.suite, has_dray=story is Moves, is_contained=is_contained)
     if options.login:
         return subprocess.run(machines.all[options.login - 1].terminal(), check=False).returncode
     try:
@@ -85,7 +86,8 @@ def _parser() -> argparse.ArgumentParser:
         help="the README's quick start, with databases and a power cut; every feature once; "
         "new machines that stay up; a cluster with an etcd of its own that gets "
         "certificates, new addresses and a backup; encrypted traffic; a rolling reboot; what "
-        "depends on the kernel; or a reboot over wg-quick (default: quickstart)",
+        "depends on the kernel; a reboot over wg-quick; or a server's unit and cron jobs across "
+        "an import (default: quickstart)",
     )
     parser.add_argument(
         "--count", type=int, choices=(1, 2, 3), default=COUNT, help="of machines, for moves"

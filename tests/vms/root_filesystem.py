@@ -50,6 +50,7 @@ AVAILABLE_PACKAGES: Final = (
     *("docker.io", "docker-cli", "apparmor", "ca-certificates", "zstd", "curl"),
     *("nftables", "iproute2", "wireguard-tools", "wireguard-go", "btrfs-progs", "git"),
     *("keepalived", "rclone", "sudo", "firewalld", "docker-compose", "qemu-guest-agent"),
+    *("cron", "docker-registry"),
 )
 APT_SOURCE: Final = "/srv/apt"
 # Packages are recompressed, since xz takes an emulated processor minutes. ufw is written in Python,
