@@ -163,20 +163,20 @@ guides/operate-a-cluster | the handover ends after {time} | node.volumes.handove
 guides/operate-a-cluster | must connect within {time_words} | scheduler.nodes.core.conditions.NEVER_SEEN_TIMEOUT_S
 guides/operate-a-cluster | It gives up after {count} s | scheduler.features.risks.feature.TIMEOUT_S
 guides/replication | keeps the newest {count} backups | model.backups.BackupPolicy.keep
-guides/replication | or {time} after that one stopped | scheduler.features.volumes.core.pause_turns.TURN_MAX_S
+guides/replication | or {time} after the previous one stopped | scheduler.features.volumes.core.pause_turns.TURN_MAX_S
 guides/replication | After {time} of waiting | scheduler.features.volumes.core.pause_turns.WAIT_MAX_S
-guides/replication | wait up to {time_words} for each other | scheduler.features.volumes.core.pause_turns.IMAGE_WAIT_MAX_S
+guides/replication | waits up to {time_words} for the other | scheduler.features.volumes.core.pause_turns.IMAGE_WAIT_MAX_S
 guides/secrets | recognizes up to {count} old values | scheduler.commands.core.rules.secret_history.VALUES_MAX
-guides/secrets | have at least {word} characters | utils.secret_text._KNOWN_LENGTH_MIN
+guides/secrets | fewer than {word} characters | utils.secret_text._KNOWN_LENGTH_MIN
 guides/secrets | for at most {count} s | access.secret_sources.USER_TIMEOUT_S
 guides/troubleshooting | within {time} of its start | cluster.crash_loops.SHORT_RUN_MAX_S
-guides/troubleshooting | So do {word} or more nodes | scheduler.state.core.node_groups.GROUP_NODES_MIN
+guides/troubleshooting | If {word} or more nodes | scheduler.state.core.node_groups.GROUP_NODES_MIN
 guides/troubleshooting | overloaded, within {time_words} | scheduler.state.core.node_groups.GROUP_SPAN_MAX_S
 guides/troubleshooting | at least {word} of a route's requests | scheduler.state.core.route_failures.FAILURES_MIN
 guides/troubleshooting | are at least {percent} of all | scheduler.state.core.route_failures.NOTABLE_ERROR_SHARE
 guides/troubleshooting | If {percent} keep failing | scheduler.state.core.route_failures.LARGE_ERROR_SHARE
-guides/troubleshooting | A start becomes a problem after {time} | scheduler.features.projects.core.problems.START_GRACE_S
-guides/troubleshooting | or after {time} if it interrupts | scheduler.features.projects.core.problems.OUTAGE_GRACE_S
+guides/troubleshooting | still starting after {time} | scheduler.features.projects.core.problems.START_GRACE_S
+guides/troubleshooting | it is reported after {time} | scheduler.features.projects.core.problems.OUTAGE_GRACE_S
 guides/troubleshooting | Above {count} %, dray | scheduler.settings.SchedulerSettings.image_cleanup_percent
 guides/troubleshooting | is more than {time_words} off | access.certificate_info.NOT_BEFORE_BACKDATE_S
 guides/troubleshooting | too early, or wait up to {time_words} | scheduler.planning.jobs.schedule.CLOCK_AHEAD_MAX_S
@@ -200,7 +200,7 @@ guides/volumes | first new file within about {word} seconds | node.session.repor
 guides/volumes | the image's files within {time_words} | node.session.reports.VOLUME_REPORT_INTERVAL_S
 guides/volumes | an empty volume, {time} after | scheduler.planning.reconcile.data.volumes.VOLUME_LOSS_GRACE_S
 guides/volumes | cannot be read within {time} | cluster.changed_files.PREVIEW_TIMEOUT_S
-guides/volumes | cannot tell within {time} | cli.workflows.services.databases._PREVIEW_TIMEOUT_S
+guides/volumes | cannot determine within {time} | cli.workflows.services.databases._PREVIEW_TIMEOUT_S
 guides/volumes | cannot read the files within {time} | node.volumes.inventory.layers.SCAN_TIMEOUT_S
 concepts/failover | fails or takes over {time} | node.volumes.standing.DATABASE_WAIT_MAX_S
 concepts/failover | new node is lost within {time} | scheduler.features.volumes.rounds.FIRST_ROUND_DELAY_S
@@ -216,10 +216,10 @@ concepts/networking | encryption takes another {count}. | node.network.core.wire
 concepts/placement | up to {count} mounts of network | node.resources.core.mounts.MOUNTS_MAX
 concepts/placement | groups of up to {count} tasks | scheduler.planning.placement.moves.balancing.PART_TASKS_MAX
 concepts/rolling-updates | a response that pauses for {time} | node.core.running_requests.STREAM_PAUSE_MAX_S
-concepts/rolling-updates | A member of a set waits at most {time} | node.agent.tasks.task_steps.MEMBER_DRAIN_MAX_S
+concepts/rolling-updates | A member of a set waits at most {time} | node.agent.tasks.draining.MEMBER_DRAIN_MAX_S
 concepts/rolling-updates | not used in the last {time} | node.agent.port_monitor._USE_MEMORY_S
 concepts/rolling-updates | a backlog of {count} or less | node.network.linux.socket_probe._ONE_SHOT_BACKLOG_MAX
-concepts/rolling-updates | at most {time} for other requests | node.agent.tasks.task_steps.LAST_REQUESTS_TIMEOUT_S
+concepts/rolling-updates | at most {time} for other requests | node.agent.tasks.draining.LAST_REQUESTS_TIMEOUT_S
 concepts/rolling-updates | crashed in the {time} before | scheduler.planning.reconcile.release_review._STEADY_UPTIME_S
 concepts/rolling-updates | for `pause` and at least {time_words} | scheduler.planning.rollout.canary.CLOSED_PORT_TIMEOUT_MIN_S
 concepts/rolling-updates | with at least {count} failures | scheduler.planning.rollout.canary.ROLLBACK_ERROR_COUNT_MIN
@@ -242,7 +242,7 @@ reference/docker-api | and {word} replaced tasks | scheduler.planning.round.repl
 reference/docker-api | at most {count} characters | docker_api.core.entries._PATTERN_LENGTH_MAX
 reference/docker-api | and {word} repetitions or groups | docker_api.core.entries._PATTERN_BRANCH_POINTS_MAX
 reference/docker-api | wait up to {time} for the next one | docker_api.cluster._LEADER_TIMEOUT_S
-reference/metrics | starting up to {time} after they do | node.resources.monitor.MEASURE_INTERVAL_S
+reference/metrics | appear up to {time} after it starts | node.resources.monitor.MEASURE_INTERVAL_S
 reference/thresholds | up to a round trip of {time} | node.gossip.core.members.observations.PATH_DELAY_MAX_S
 reference/x-dray | `shared_with` lists up to {count} | compose.schema.xdray_keys.LIST_LENGTH_MAX
 reference/x-dray | at least {time} longer than | data.replication._LOSS_MARGIN_S
