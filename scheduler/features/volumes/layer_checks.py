@@ -10,13 +10,13 @@ from dray.scheduler.planning.replication.layers import build_layer_refusal, list
 
 
 async def require_no_layer_database(attempt: Attempt) -> None:
-    """Have the containers inspected that an operation is about to stop; reports may be late.
+    """Have the containers inspected that an operation is about to replace; reports may be late.
 
     Raises:
         FailedPrecondition: One holds a database outside its mounts, or that is not known.
     """
     view, relays = attempt.term.view(), attempt.term.environment.relays
-    for node_id, task in list_replaced_tasks(view.snapshot, map(key_of, attempt.pins)):
+    for node_id, task in list_replaced_tasks(view.snapshot, [key_of(p) for p in attempt.pins]):
         node = view.observed.nodes.get(node_id)
         if node and node.info and not node.info.inspects_layers:  # an older release
             continue

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from dray.cluster.node_messages import TaskLayer
 from dray.errors import FailedPrecondition
@@ -10,18 +10,36 @@ from dray.model import TaskAssignment
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
 from dray.scheduler.planning.reconcile.data.layer_databases import needs_layer
-from dray.scheduler.planning.reconcile.data.users import list_tasks
+from dray.scheduler.planning.reconcile.data.users import (
+    find_owner_slots,
+    list_services,
+    list_tasks,
+)
 from dray.scheduler.planning.replication.trial_placement import list_sidecars
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
 
 def list_replaced_tasks(
-    snapshot: Snapshot, keys: Iterable[VolumeKey]
+    snapshot: Snapshot, keys: Collection[VolumeKey]
 ) -> Iterator[tuple[NodeId, TaskAssignment]]:
-    """Yield the tasks that stop with some volumes, unless their containers' files may be lost."""
-    for node_id, task in list_paused_tasks(snapshot, keys):
+    """Yield the tasks whose containers go with some volumes, unless their files may be lost."""
+    for node_id, task in (*list_paused_tasks(snapshot, keys), *_list_kept_tasks(snapshot, keys)):
         if needs_layer(snapshot, task.slot.service_key):
             yield node_id, task
+
+
+def _list_kept_tasks(
+    snapshot: Snapshot, keys: Collection[VolumeKey]
+) -> Iterator[tuple[NodeId, TaskAssignment]]:
+    """Yield the stopped tasks whose containers mount some volumes, and their sidecars."""
+    for key in keys if snapshot.kept_tasks else ():
+        pin, owners = snapshot.volume_pins.get(key), find_owner_slots(snapshot, key)
+        users = list_services(snapshot, key)
+        services = {*users, *list_sidecars(snapshot, users, with_stopped=True)}
+        for slot, task in snapshot.kept_tasks.items():
+            is_user = slot.service_key in services and (not owners or slot.slot in owners)
+            if is_user and pin is not None and pin.node_id == task.node_id:
+                yield task.node_id, task.to_assignment()
 
 
 def list_paused_tasks(
@@ -39,9 +57,9 @@ def list_paused_tasks(
 
 
 def find_layer_refusal(
-    snapshot: Snapshot, nodes: NodeObservations, keys: Iterable[VolumeKey]
+    snapshot: Snapshot, nodes: NodeObservations, keys: Collection[VolumeKey]
 ) -> FailedPrecondition | None:
-    """Return why the services of some volumes must not stop, as far as nodes have reported."""
+    """Return why the containers of some volumes must stay, as far as nodes have reported."""
     for node_id, task in list_replaced_tasks(snapshot, keys):
         layer = nodes[node_id].layers.get(task.task_id) if node_id in nodes else None
         if layer is not None and layer.databases:
@@ -52,13 +70,16 @@ def find_layer_refusal(
 def build_layer_refusal(task: TaskAssignment, layer: TaskLayer) -> FailedPrecondition:
     """Return the error for a task whose container holds a database, or cannot be inspected."""
     name = f"{task.slot.project}/{task.slot.service}"
+    # A service that is stopped first gets a new container that has never run.
+    discard = f"`dray stop {name}` and `dray create --force-recreate {task.slot.service}`"
     if not layer.databases:
         return FailedPrecondition(
-            f"stopping {name} might delete a database in its container ({layer.problem})",
-            hint=f"retry, or run `dray stop {name}` first if it has none",
+            f"replacing the container of {name} might delete a database in it ({layer.problem})",
+            hint=f"retry; if it has no database, first run {discard}",
         )
     path = layer.databases[0].path
     return FailedPrecondition(
-        f"stopping {name} would delete the database at {path}, which is outside any volume",
-        hint=f"`dray status` shows how to keep it; to give it up, run `dray stop {name}` and retry",
+        f"replacing the container of {name} would delete the database at {path}, "
+        "which is outside any volume",
+        hint=f"`dray status` shows how to keep it; to give it up, run {discard}, and retry",
     )

@@ -112,11 +112,18 @@ def list_slots(
             yield from (slot for slot in slots if with_stopped or slot not in snapshot.job_verdicts)
 
 
-def list_sidecars(snapshot: Snapshot, services: Collection[ServiceKey]) -> list[ServiceKey]:
+def list_sidecars(
+    snapshot: Snapshot, services: Collection[ServiceKey], *, with_stopped: bool = False
+) -> list[ServiceKey]:
     """Return the other running services that share a namespace with these, at any depth."""
     sidecars, together = _index_services(snapshot).sidecars, list(services)
     for key in together:  # it grows
-        together += [other for other in sidecars.get(key, ()) if other not in together]
+        together += [
+            other
+            for other in sidecars.get(key, ())
+            if other not in together
+            and (with_stopped or snapshot.services[other].spec.mode.replicas)
+        ]
     return together[len(services) :]
 
 
@@ -194,7 +201,7 @@ class _ServiceIndex:
         for key, record in identity.snapshot.services.items():
             spec = record.spec
             self.has_topology_rule |= any(r.required and r.topology for r in spec.dray.affinities)
-            if spec.mode.kind is ServiceModeKind.REPLICATED and spec.mode.replicas:
+            if spec.mode.kind is ServiceModeKind.REPLICATED:
                 for name in spec.task.lenders:
                     self.sidecars[ServiceKey(key.project, name)].append(key)
 

@@ -43,8 +43,8 @@ def list_tasks(world):
 
 @pytest.mark.usefixtures("finding")
 @pytest.mark.parametrize("copies", [1, 2])
-def test_a_conversion_waits_until_the_user_stops_the_service(copies):
-    """The volume's problem names that command."""
+def test_a_conversion_waits_until_the_user_discards_the_container(copies):
+    """The volume's problem names the commands. These nodes keep no stopped container."""
 
     async def story(world):
         world.copies, world.loss_max_s = copies, 0.0
@@ -67,7 +67,7 @@ def test_a_move_and_a_drain_wait_until_the_container_has_no_database(finding):
     async def story(world):
         await world.start()
         tasks, home, api = list_tasks(world), world.checker.home, world.leaders[-1].api
-        with pytest.raises(DrayError, match="stopping shop/db"):
+        with pytest.raises(DrayError, match="container of shop/db"):
             await api.promote(api.new_write())
         world.set_drained(home, is_drained=True)
         await asyncio.sleep(30.0)

@@ -21,6 +21,7 @@ from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import DeleteVerdict, NodeObservation, StoreVerdict
 from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
+from dray.scheduler.planning.replication.layers import find_layer_refusal
 from dray.scheduler.store.core.kept_records import KeptTask
 from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -125,15 +126,15 @@ class Cluster(Leader):
         pushes = (build_assignment_push(self.snapshot, node) for node in self.snapshot.assignments)
         return {task_id for push in pushes for task_id in push.assignment.startable_task_ids}
 
-    def revise(self, spec=None, **fields):
-        """Store the next revision of web."""
-        old = self.snapshot.services[WEB]
+    def revise(self, spec=None, key=WEB, **fields):
+        """Store the next revision of a service."""
+        old = self.snapshot.services[key]
         self.ask(replace(old, spec=spec or old.spec, revision=old.revision + 1, **fields))
 
-    def stop(self):
-        """Stop web."""
-        spec = self.snapshot.services[WEB].spec
-        self.revise(spec.scaled(0), stopped_replicas=spec.mode.replicas)
+    def stop(self, key=WEB):
+        """Stop a service."""
+        spec = self.snapshot.services[key].spec
+        self.revise(spec.scaled(0), key, stopped_replicas=spec.mode.replicas)
         self.settle()
 
     def start(self, **task_changes):
@@ -310,6 +311,28 @@ def test_a_database_in_a_container_that_does_not_run_holds_it_on_a_drained_node(
         cluster.start()
     cluster.settle()
     assert (cluster.locate() == before) == has_database
+
+
+@pytest.mark.parametrize(
+    ("options", "other", "owner", "is_refused"),
+    [
+        ("", "", "web", True),
+        ("x-dray: {volume_loss: accept}", "", "web", False),
+        ("", "network_mode: 'service:web'", "other", True),
+        ("", "", "other", False),
+    ],
+)
+def test_a_stopped_containers_database_stops_a_move(options, other, owner, is_refused):
+    """Users stop a service for other reasons, and a move of a plain volume even requires it."""
+    cluster = Cluster(f"volumes: [data:/data], {options}", f"other: {{image: other, {other}}}")
+    [(task_id, node)] = cluster.locate(owner).items()
+    layers = {task_id: TaskLayer(task_id, (LayerDatabase("/app/db.sqlite", "SQLite"),))}
+    nodes = {node: NodeObservation(NodeCondition.READY, 0.0, layers=layers)}
+    assert bool(find_layer_refusal(cluster.snapshot, nodes, [DATA])) == is_refused
+    for name in ("other", "web"):
+        cluster.stop(ServiceKey("shop", name))
+    assert task_id in cluster.list_kept()
+    assert bool(find_layer_refusal(cluster.snapshot, nodes, [DATA])) == is_refused
 
 
 def start_with_database(options=""):
