@@ -54,7 +54,9 @@ def collect_postgres_files() -> dict[str, Path]:
     paths = {f"/{BIN}/{name}" for name in ("initdb", "postgres", "psql")}
     loader = next(root.glob("lib/*/ld-linux*.so*")).relative_to(root)
     for program in sorted(paths):
-        listing = debian.run_here(["chroot", str(root), f"/{loader}", "--list", program])
+        # The image has no ld.so.cache, so it finds only libraries in the default directories.
+        command = ["chroot", str(root), f"/{loader}", "--inhibit-cache", "--list", program]
+        listing = debian.run_here(command)
         paths.update(word for word in listing.split() if word.startswith("/"))
     paths.update(f"/{BIN[:-4]}/lib/{name}.so" for name in ("dict_snowball", "plpgsql"))
     paths.update(("/usr/share/zoneinfo/UTC", "/usr/share/zoneinfo/GMT"))
