@@ -91,6 +91,7 @@ def unpack(
         pytest.fail(f"commit {commit} is missing here ({said}): run `git fetch --unshallow`")
     folder.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    shutil.copy(Path(__file__).with_name("linux_functions.py"), folder / "sitecustomize.py")
     for name in packages:
         shutil.copytree(str(files(name)), folder / name)
     return folder

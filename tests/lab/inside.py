@@ -47,6 +47,7 @@ INSTALL_DIRECTORIES = ("/opt", "/usr/local/bin", "/usr/local/lib")
 # layer, and an engine with the machine's /etc/docker/key.json has the id of the machine's engine.
 OWN_DISK = ("/etc/docker", "/var/lib/docker", "/var/lib/containerd")
 
+SYS_PIDFD_OPEN = 434
 _libc = ctypes.CDLL(None, use_errno=True)
 _report_fd = int(sys.argv[2]) if __name__ == "__main__" else -1
 
@@ -368,12 +369,19 @@ def end(pid: int, spec: RunSpec) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
+def open_process(pid: int) -> int:
+    """Return a pidfd. Some builds of Python lack their own function for it."""
+    descriptor = _libc.syscall(SYS_PIDFD_OPEN, pid, 0)
+    _checked(min(descriptor, 0), f"pidfd_open {pid}")
+    return descriptor
+
+
 def run(spec: RunSpec) -> NoReturn:
     """Run a program and stay until it ends; end it when its owner dies."""
     poller = select.poll()
     owner_fd = -1
     if spec["owner_pid"]:
-        owner_fd = os.pidfd_open(spec["owner_pid"])
+        owner_fd = open_process(spec["owner_pid"])
         poller.register(owner_fd, select.POLLIN)
     enter(spec)
     failed_read, failed_write = os.pipe()
@@ -386,7 +394,7 @@ def run(spec: RunSpec) -> NoReturn:
     if failure := os.read(failed_read, 4096):
         os.waitpid(pid, 0)
         raise OSError(errno.ENOENT, failure.decode())
-    poller.register(os.pidfd_open(pid), select.POLLIN)
+    poller.register(open_process(pid), select.POLLIN)
     report(f"pid {pid}")
     report("ready")
     os.close(_report_fd)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
+from dray.utils.pidfd import open_process, signal_process
 from tests.lab.bundle import hide_other_programs
 from tests.lab.errors import LabError
 from tests.lab.specs import HostSpec, RunSpec, SwitchSpec
@@ -157,7 +158,7 @@ class Process:
         self.pid = helper.pid
         self._popen = helper.popen
         try:
-            self._pidfd: int | None = os.pidfd_open(helper.pid)
+            self._pidfd: int | None = open_process(helper.pid)
         except ProcessLookupError:
             self._pidfd = None  # ended already
 
@@ -214,7 +215,7 @@ class Process:
         """Send a signal to the program itself; to one that has ended already, nothing."""
         if self._pidfd is not None:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._pidfd, number)
+                signal_process(self._pidfd, number)
 
     def terminate(self) -> None:
         """Send SIGTERM."""
