@@ -2,8 +2,7 @@
 # One door to everything a developer does here. Installs what is missing, then hands over to Python.
 set -euo pipefail
 
-# The system's first: the package runs on it, and it is a quarter faster than pyenv's default build.
-readonly PYTHONS=(/usr/bin/python3 python3 python3.11 python3.12 python3.13 python3.14)
+readonly PYTHONS=(python3.15 python3)
 readonly BASE=(ca-certificates venv)
 readonly HOSTS=(docker etcd etcdctl ip nft iptables conntrack busybox docker-registry ps nsenter
   mmdebstrap debian-keyring wg wireguard-go keepalived)
@@ -180,19 +179,20 @@ install_packages() {
 # ---- Python ---------------------------------------------------------------------------------
 
 is_recent() {
-  "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
+  "$1" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null
 }
 
 find_python() {
   local name
   for name in ${DRAY_PYTHON:+"$DRAY_PYTHON"} "${PYTHONS[@]}"; do
     if is_recent "$name"; then
-      command -v "$name"
+      # Not a shim or a link in a home directory: some tests run it as another user.
+      "$name" -c 'import os, sys; print(os.path.realpath(sys.executable))'
       return
     fi
   done
-  die "needs Python 3.11 or later; found: $(python3 --version 2>&1 || echo none)." \
-    "Install one (Ubuntu 22.04: apt install python3.11 python3.11-venv) or set DRAY_PYTHON."
+  die "needs Python 3.15 or later; found: $(python3 --version 2>&1 || echo none)." \
+    "Install one (for example: uv python install 3.15) or set DRAY_PYTHON."
 }
 
 # Makes .venv exactly what requirements.lock says, with this tree installed in place.
@@ -224,16 +224,15 @@ make_environment() {
     rm -rf .venv
     "$python" -m venv .venv || die "$python cannot make a virtual environment"
   fi
-  # First what installs: uv, and setuptools for the one dependency that comes as source only. It is
-  # built with the locked setuptools, so that nothing unlocked runs here.
-  awk '/^(uv|setuptools)==/ {on = 1} on {print} !/\\$/ {on = 0}' requirements.lock >"$first"
+  # uv comes first, because it installs the rest.
+  awk '/^uv==/ {on = 1} on {print} !/\\$/ {on = 0}' requirements.lock >"$first"
   version=$(sed -n 's/^uv==\([^ ]*\).*/\1/p' "$first")
   if [[ "$(.venv/bin/uv --version 2>/dev/null)" != "uv $version"* ]]; then
     .venv/bin/python -m pip install -q --disable-pip-version-check --no-deps --require-hashes \
       -r "$first" >&2 || die "pip could not install uv"
   fi
   say "installing what requirements.lock says"
-  .venv/bin/uv pip sync -q --python .venv/bin/python --require-hashes --no-build-isolation \
+  .venv/bin/uv pip sync -q --python .venv/bin/python --require-hashes --no-build \
     requirements.lock >&2 || die "uv could not install requirements.lock"
   .venv/bin/uv pip install -q --python .venv/bin/python --offline --no-deps --no-build-isolation \
     -e . >&2 || die "uv could not install this tree"
@@ -252,7 +251,6 @@ need_home() {
 ready() {
   is_recent .venv/bin/python || find_python >/dev/null # or say now that there is none
   need_tools "${BASE[@]}" "$@"
-  need_tools venv # those packages may have brought the system's Python, which is preferred
   need_environment
 }
 

@@ -43,7 +43,7 @@ def _exit_at_once(statuses: list[int]) -> None:
         try:
             for stream in filter(None, (sys.stdout, sys.stderr)):
                 stream.flush()
-        except (OSError, ValueError):  # Python tries again, and reports it
+        except OSError, ValueError:  # Python tries again, and reports it
             return
         os._exit(status)
 

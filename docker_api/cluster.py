@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from dray.addresses import HostPort
 from dray.client import Client
@@ -59,9 +59,6 @@ class _ResponseWithHeader(Protocol):
     def header(self) -> ResponseHeader: ...
 
 
-_ResponseT = TypeVar("_ResponseT", bound=_ResponseWithHeader)
-
-
 @dataclass(slots=True)
 class _SharedClient:
     """A client, the time until which it takes new calls, and its number of calls in progress."""
@@ -90,7 +87,7 @@ class CachedCluster:
     # --- connections ---
 
     @contextlib.asynccontextmanager
-    async def client(self) -> AsyncGenerator[Client, None]:
+    async def client(self) -> AsyncGenerator[Client]:
         """Yield the shared client."""
         shared = await self._get_shared_client()
         shared.active_calls += 1
@@ -128,7 +125,9 @@ class CachedCluster:
 
     # --- reading ---
 
-    async def retry_until_observed(self, call: Callable[[], Awaitable[_ResponseT]]) -> _ResponseT:
+    async def retry_until_observed[ResponseT: _ResponseWithHeader](
+        self, call: Callable[[], Awaitable[ResponseT]]
+    ) -> ResponseT:
         """Repeat a call until its response includes observed task state, which needs a leader.
 
         Raises:

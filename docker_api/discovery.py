@@ -75,7 +75,7 @@ class DiscoveryHandlers:
             return json_reply(responses.build_details(container))
         raise NotFound(f"No such container: {term}")
 
-    async def stream_events(self, filters: Filters) -> AsyncGenerator[bytes, None]:
+    async def stream_events(self, filters: Filters) -> AsyncGenerator[bytes]:
         """Yield the changes since the last list: a proxy lists first, and subscribes then."""
         before = await self._mirror.read() if self._last_listed is None else self._last_listed
         while True:

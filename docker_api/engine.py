@@ -171,7 +171,7 @@ class EngineProxy:
             raise PeerMisbehaved(f"the Docker Engine's response to {uri} is too large")
         return EngineReply(response.status, response.headers, content)
 
-    async def stream_lines(self, uri: str) -> AsyncGenerator[bytes, None]:
+    async def stream_lines(self, uri: str) -> AsyncGenerator[bytes]:
         """Yield the lines of a stream, each with its end.
 
         Raises:
@@ -195,7 +195,7 @@ class EngineProxy:
     @contextlib.asynccontextmanager
     async def _open_request(
         self, method: str, uri: str, headers: Mapping[str, str]
-    ) -> AsyncGenerator[HttpResponse, None]:
+    ) -> AsyncGenerator[HttpResponse]:
         reader, writer = await self._connect()
         fields = [("Host", "docker"), *headers.items()]
         try:
@@ -215,7 +215,7 @@ def _parse_error_message(body: bytes) -> str:
     """Return the message of an engine's error response."""
     try:
         return str(json.loads(body)["message"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return body.decode(errors="replace")[:1000]
 
 

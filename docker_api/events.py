@@ -90,7 +90,7 @@ class EventsHandler:
 
     async def _merge_events(
         self, uri: str, filters: Filters, period: _TimeRange, discovery: DiscoveryHandlers | None
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield events from both sources as they arrive.
 
         Without `until`, the stream lasts as long as the engine's, or the cluster's if that is the
@@ -155,7 +155,7 @@ class EventsHandler:
                             return
 
 
-async def _pump_lines(lines: AsyncGenerator[bytes, None], queue: _EventQueue) -> None:
+async def _pump_lines(lines: AsyncGenerator[bytes], queue: _EventQueue) -> None:
     async with contextlib.aclosing(lines):
         async for line in lines:
             await queue.put(line)

@@ -146,7 +146,7 @@ class AccessStore:
         try:
             access = EngineAccess[path.read_text()]
             path.touch()
-        except (OSError, KeyError, ValueError):  # a missing or damaged file counts as none
+        except OSError, KeyError, ValueError:  # a missing or damaged file counts as none
             return None
         return access
 
@@ -200,7 +200,7 @@ class GuardedEngine:
         self._check(method, uri)
         return await self._engine.request(method, uri)
 
-    def stream_lines(self, uri: str) -> AsyncGenerator[bytes, None]:
+    def stream_lines(self, uri: str) -> AsyncGenerator[bytes]:
         """Return the lines of a stream."""
         self._check("GET", uri)
         return self._engine.stream_lines(uri)

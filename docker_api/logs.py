@@ -81,9 +81,7 @@ class LogHandlers:
             self._stream_frames(query, encoder), f"application/vnd.docker.{kind}-stream"
         )
 
-    async def _stream_frames(
-        self, query: LogQuery, encoder: _LineEncoder
-    ) -> AsyncGenerator[bytes, None]:
+    async def _stream_frames(self, query: LogQuery, encoder: _LineEncoder) -> AsyncGenerator[bytes]:
         """Yield encoded lines; when following, retry while the cluster is unavailable."""
         started_s, positions, rest = self._clock.unix_s(), LogPositions(), query
         has_begun = False

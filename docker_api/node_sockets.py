@@ -9,7 +9,6 @@ import os
 import re
 import socket
 import struct
-import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -150,11 +149,7 @@ async def _start_server(
     handle_connection: Callable[..., Any], listener: socket.socket
 ) -> asyncio.Server:
     """Serve on a socket whose file stays when this process ends."""
-    if sys.version_info >= (3, 13):
-        return await asyncio.start_unix_server(
-            handle_connection, sock=listener, cleanup_socket=False
-        )
-    return await asyncio.start_unix_server(handle_connection, sock=listener)
+    return await asyncio.start_unix_server(handle_connection, sock=listener, cleanup_socket=False)
 
 
 def parse_cgroup_container_ids(groups: str) -> list[str]:

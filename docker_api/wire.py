@@ -152,7 +152,7 @@ class Reply:
 class StreamReply:
     """A streaming response: its chunks, each sent immediately, and its content type."""
 
-    chunks: AsyncGenerator[bytes, None]
+    chunks: AsyncGenerator[bytes]
     content_type: str
 
 
@@ -210,7 +210,7 @@ async def send_response(
 
 
 async def _send_stream(
-    chunks: AsyncGenerator[bytes, None],
+    chunks: AsyncGenerator[bytes],
     request: IncomingRequest,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,

@@ -10,7 +10,7 @@ import ipaddress
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.errors import InvalidRequest
 
@@ -32,7 +32,6 @@ __all__ = [
 
 HOST_LENGTH_MAX: Final = 253  # RFC 1035: a name on the wire has 255 bytes
 ADDRESSES_MAX: Final = 16  # addresses of one list: clusters have 1, 3 or 5 schedulers
-_T = TypeVar("_T")
 _PORT_MAX: Final = 65_535
 _HOST_NAME_PATTERN = re.compile(
     r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*\.?", re.ASCII
@@ -245,7 +244,7 @@ def _split_address_list(text: str) -> list[str]:
     return parts
 
 
-def _require_unique(text: str, values: tuple[_T, ...]) -> tuple[_T, ...]:
+def _require_unique[T](text: str, values: tuple[T, ...]) -> tuple[T, ...]:
     if len(set(values)) != len(values):
         raise InvalidRequest(f"{_quote_truncated(text)} contains one address twice")
     return values

@@ -53,7 +53,7 @@ class DiskFiles:
             if key not in cache:
                 cache[key] = _read_stream(path, bytes_max + 1)
             return cache[key][: bytes_max + 1]
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except OSError as error:
             number = error.errno or 0

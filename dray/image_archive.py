@@ -131,7 +131,7 @@ class ArchiveReader:
             layers = tuple(json.loads(self._configs[config_file])["rootfs"]["diff_ids"] or ())
             if len(files) == len(layers) <= ENTRIES_MAX and all(map(is_digest, layers)):
                 return ArchiveManifest(config_file, files, layers)
-        except (ValueError, KeyError, TypeError, RecursionError):  # reported below
+        except ValueError, KeyError, TypeError, RecursionError:  # reported below
             pass
         raise InvalidRequest(
             "the archive does not contain exactly one complete image",
@@ -144,7 +144,7 @@ class ArchiveReader:
             images = json.loads(self._manifest)
             paths = (path for item in images for path in (item["Config"], *(item["Layers"] or ())))
             return frozenset(map(self._resolve, paths)) - self._file_names
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             return frozenset()
 
     def _resolve(self, path: str) -> str:
@@ -213,8 +213,8 @@ def count_held_layers(layers: Sequence[str], held_chains: Collection[str]) -> in
 
 
 async def omit_held_layers(
-    save: Callable[[], AsyncGenerator[bytes, None]], held_chains: Collection[str]
-) -> AsyncGenerator[bytes, None]:
+    save: Callable[[], AsyncGenerator[bytes]], held_chains: Collection[str]
+) -> AsyncGenerator[bytes]:
     """Yield an image's archive without the layers that the receiver has.
 
     Only the manifest, which may come last, tells which file is which layer. So the image is saved
@@ -262,7 +262,7 @@ async def omit_held_layers(
     yield build_archive_end(manifest.config_file, manifest.layer_files)
 
 
-async def pass_if_complete(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+async def pass_if_complete(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
     """Yield an archive unchanged, but its end only if no file is missing, so that none loads it.
 
     Raises:
@@ -270,7 +270,7 @@ async def pass_if_complete(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes
     """
     unsent = bytearray()
 
-    async def record() -> AsyncGenerator[bytes, None]:
+    async def record() -> AsyncGenerator[bytes]:
         async for chunk in chunks:
             unsent.extend(chunk)
             yield chunk
@@ -300,9 +300,7 @@ def _refuse_missing_files(names: Collection[str]) -> None:
         )
 
 
-async def _select_files(
-    reader: ArchiveReader, names: Collection[str]
-) -> AsyncGenerator[bytes, None]:
+async def _select_files(reader: ArchiveReader, names: Collection[str]) -> AsyncGenerator[bytes]:
     while file := await reader.next_file():
         if file.name in names:
             yield build_header(file.name, file.size_bytes)

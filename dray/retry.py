@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.clock import Clock
 from dray.errors import DrayError
@@ -18,8 +18,6 @@ from dray.utils.backoff import Backoff
 __all__ = ["ATTEMPTS_MAX", "Backoff", "Retry", "retry"]
 
 ATTEMPTS_MAX: Final = 1_000  # bounds the calls even when the deadline is far too late
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,8 +29,8 @@ class Retry:
     delay_s: float
 
 
-async def retry(
-    call: Callable[[float], Awaitable[_T]],
+async def retry[T](
+    call: Callable[[float], Awaitable[T]],
     *,
     clock: Clock,
     rng: random.Random,
@@ -40,7 +38,7 @@ async def retry(
     backoff: Backoff = Backoff(),
     attempts_max: int = ATTEMPTS_MAX,
     on_retry: Callable[[Retry], None] | None = None,
-) -> _T:
+) -> T:
     """Retry a call until it succeeds, fails permanently, or times out.
 
     Args:

@@ -240,14 +240,14 @@ async def _inspect_engine(docker_host: str) -> EngineFacts:
     try:
         async with asyncio.timeout(ENGINE_TIMEOUT_S):
             info = await fetch_docker_info(docker_host, ENGINE_TIMEOUT_S)
-    except (TimeoutError, DeadlineExceeded):  # the result says so
+    except TimeoutError, DeadlineExceeded:  # the result says so
         problem = f"the Docker Engine did not respond within {ENGINE_TIMEOUT_S:g} s"
         return EngineFacts(EngineState.TIMED_OUT, problem)
     except Unavailable as error:
         return EngineFacts(EngineState.UNREACHABLE, error.message)
     except DrayError as error:
         return EngineFacts(EngineState.INCOMPATIBLE, str(error))
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         return EngineFacts(EngineState.INCOMPATIBLE, f"the server on {path} is not a Docker Engine")
     keeps_forwarding = await asyncio.to_thread(is_ip_forwarding_persistent)
     # `live_restore` switches that on, and says so if it cannot.
@@ -346,7 +346,7 @@ def _is_clock_synchronized() -> bool | None:
     state = (ctypes.c_long * _TIMEX_BUFFER_LONGS)()  # all zeros: read only
     try:
         result = ctypes.CDLL(None).adjtimex(state)
-    except (OSError, AttributeError):  # this C library has no adjtimex
+    except OSError, AttributeError:  # this C library has no adjtimex
         return None
     return None if result < 0 else state[_TIMEX_MAXERROR_INDEX] < _SYNCED_CLOCK_ERROR_MAX_US
 

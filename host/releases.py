@@ -207,7 +207,7 @@ def _check_free_space(directory: Path, manifest: Manifest) -> None:
 def _read_glibc_version() -> str:
     try:
         return (os.confstr("CS_GNU_LIBC_VERSION") or "").removeprefix("glibc ")
-    except (ValueError, OSError):  # musl
+    except ValueError, OSError:  # musl
         return ""
 
 

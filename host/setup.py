@@ -487,7 +487,7 @@ class HostSetup:
         """Return the id of the CA that signed the local etcd's certificate; empty if none."""
         try:
             return read_issuer_id(self._layout.etcd_tls_files.cert.read_bytes())
-        except (OSError, InvalidRequest):  # a missing or damaged file counts as none
+        except OSError, InvalidRequest:  # a missing or damaged file counts as none
             return ""
 
     def _install_manager_keys(self, keys: ManagerKeys, address: str) -> Tls:
@@ -526,7 +526,7 @@ class HostSetup:
             return False
         try:
             trusted_cas = x509.load_pem_x509_certificates(files.ca.read_bytes())
-        except (OSError, ValueError):  # without a readable CA, it is in no cluster
+        except OSError, ValueError:  # without a readable CA, it is in no cluster
             return False
         token_ca_key = encode_compressed_public_key(token.ca_public_key)
         return any(

@@ -20,6 +20,9 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # with the tag
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: ./dev.sh release "${GITHUB_REF_NAME#v}"
       - run: ./dev.sh machines --contained --story quickstart --bundle dist/dray-*-linux-amd64.tar.zst
       - run: |

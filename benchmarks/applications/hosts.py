@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from tests.e2e.cluster import DRAY
 from tests.e2e.hosts import Machines
@@ -21,9 +21,6 @@ from tests.lab import Host, Lab
 from tests.lab.errors import LabError
 from tests.lab.inside import setns
 from tests.lab.process import Process, program_path, run
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 NODES: Final = 3
 COMMAND_TIMEOUT_S: Final = 600.0  # above the default --timeout of dray's commands
@@ -78,7 +75,9 @@ class Hosts:
         with Path(f"/proc/{self.lab.switch_place().pid}/ns/net").open("rb") as namespace:
             setns(namespace.fileno(), "net")
 
-    def in_parallel(self, call: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
+    def in_parallel[Item, Result](
+        self, call: Callable[[Item], Result], items: Iterable[Item]
+    ) -> list[Result]:
         """Call a function for all items at once, in the lab's network."""
         return list(self.threads.map(call, items))
 

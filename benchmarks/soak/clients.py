@@ -249,7 +249,7 @@ class PageClient(WebClient):
         """Retry once if the proxy closed an idle connection, as it may on a reload."""
         try:
             return super().fetch(method, path)
-        except (ConnectionError, ssl.SSLEOFError, http.client.NotConnected):
+        except ConnectionError, ssl.SSLEOFError, http.client.NotConnected:
             self.close()
             self.open(socket.create_connection(self._peer, TIMEOUT_S))
             return super().fetch(method, path)

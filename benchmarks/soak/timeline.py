@@ -6,7 +6,7 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from benchmarks.soak.history import (
     BAD_RELEASE,
@@ -18,8 +18,6 @@ from benchmarks.soak.history import (
     Signalled,
     Started,
 )
-
-T = TypeVar("T")
 
 PROXY: Final = "proxy"  # the ingress proxies, under one service name
 SINGLETON: Final = "billing"
@@ -148,7 +146,7 @@ class Timeline:
             for operation in self.all(Operation)
         )
 
-    def all(self, kind: type[T]) -> list[T]:
+    def all[T](self, kind: type[T]) -> list[T]:
         """Return the records of one type."""
         return self._by_type[kind]
 

@@ -59,7 +59,7 @@ def parse_time(text: str, now_s: float) -> float:
     try:
         is_number = text.isascii() and text.replace(".", "", 1).isdecimal()
         unix_s = float(text) if is_number else datetime.datetime.fromisoformat(text).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         unix_s = -1.0
     if not 0 <= unix_s <= TIMESTAMP_UNIX_S_MAX:
         raise argparse.ArgumentTypeError(

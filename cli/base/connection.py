@@ -7,7 +7,7 @@ import contextlib
 import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dray.client import Client
 from dray.clock import SystemClock
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from dray.cli.base.settings import CliSettings
     from dray.views import ResponseHeader
 
-T = TypeVar("T")
 NODE_SETTINGS_PATH: Final = "/etc/dray/node.toml"
 
 
@@ -106,7 +105,7 @@ def _require_cluster(settings: CliSettings) -> None:
     )
 
 
-def call_cluster(context: Caller, question: Callable[[Client], Awaitable[T]]) -> T:
+def call_cluster[T](context: Caller, question: Callable[[Client], Awaitable[T]]) -> T:
     """Run one call with a new client and event loop, and print the response's warnings.
 
     Raises:

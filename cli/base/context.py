@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, TextIO, TypeVar
+from typing import TYPE_CHECKING, TextIO
 
 from dray.addresses import HostPort
 from dray.cli.base.settings import CliSettings, OutputFormat
@@ -15,9 +15,6 @@ from dray.utils.terminal_text import escape_controls, escape_stream
 if TYPE_CHECKING:
     from dray.cli.views.tables import View
     from dray.client import Client
-
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +51,7 @@ class Context:
         """The clusters that this user has logged in to."""
         return ContextStore(config_directory(dict(self.settings.environment)))
 
-    def call(self, calls: Callable[[Client], Awaitable[_T]]) -> _T:
+    def call[T](self, calls: Callable[[Client], Awaitable[T]]) -> T:
         """Run calls to the cluster with `call_cluster`; gRPC is imported only now."""
         from dray.cli.base.connection import call_cluster
 

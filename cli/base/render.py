@@ -86,5 +86,5 @@ def terminal_width(terminal: TextIO, override: str) -> int:
         return int(override)
     try:
         return os.get_terminal_size(terminal.fileno()).columns or _DEFAULT_TERMINAL_WIDTH
-    except (OSError, ValueError):  # not a terminal
+    except OSError, ValueError:  # not a terminal
         return _DEFAULT_TERMINAL_WIDTH

@@ -11,7 +11,7 @@ import importlib
 import io
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
+from typing import Final, cast
 
 from dray.cli.base.arguments import (
     add_compose_flags,
@@ -137,12 +137,14 @@ def _run_command(args: argparse.Namespace, context: Context) -> int:
     return _find_function(verb)(args, context)
 
 
-def _find_function(verb: str) -> Callable[[argparse.Namespace, Context], int]:
-    function: Callable[[argparse.Namespace, Context], int]
+type _Command = Callable[[argparse.Namespace, Context], int]
+
+
+def _find_function(verb: str) -> _Command:
     if verb in _LISTINGS:
         module, name = _LISTINGS[verb]
-        function = getattr(importlib.import_module(f"dray.cli.workflows.listings.{module}"), name)
-        return function
+        listings = importlib.import_module(f"dray.cli.workflows.listings.{module}")
+        return cast("_Command", getattr(listings, name))
     own = {
         "build": _build,
         "create": _create,
@@ -151,8 +153,7 @@ def _find_function(verb: str) -> Callable[[argparse.Namespace, Context], int]:
         "up": _up,
         "version": _print_version,
     }
-    function = own.get(verb) or import_command(verb).run
-    return function
+    return own.get(verb) or cast("_Command", import_command(verb).run)
 
 
 def build_command_parser(verb: str) -> argparse.ArgumentParser:

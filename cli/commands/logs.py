@@ -322,7 +322,7 @@ class _LogStream:
         self._outlasts_stop = outlasts_stop
         self._next_host: HostPort | None = None
 
-    async def read(self, query: LogQuery) -> AsyncGenerator[tuple[LogLine, ...], None]:
+    async def read(self, query: LogQuery) -> AsyncGenerator[tuple[LogLine, ...]]:
         """Yield log lines as they arrive. Close it, so that its connection is closed in order."""
         from dray.cli.workflows.logs.stream import stream_logs_with_resume
 
@@ -335,7 +335,7 @@ class _LogStream:
                     if notice.node_id and not waits_for_nodes:
                         self.exit_code = ExitCode.REFUSED
 
-    async def _connect(self, query: LogQuery) -> AsyncGenerator[StreamLogsResponse, None]:
+    async def _connect(self, query: LogQuery) -> AsyncGenerator[StreamLogsResponse]:
         import asyncio
 
         from dray.cli.base.connection import open_client

@@ -272,7 +272,7 @@ async def load_graphs(page: GraphPage, sources: PageDataSources) -> str:
                 histories[name] = (await sources.client.get_usage_history(name, query)).history
             except Unimplemented:
                 missing.append(f"{name} runs an older version")
-            except (Unavailable, DeadlineExceeded):  # the result says so
+            except Unavailable, DeadlineExceeded:  # the result says so
                 missing.append(f"{name} does not respond")
             except DrayError as error:
                 missing.append(error.message)

@@ -149,7 +149,7 @@ def find_docker_host(flags: argparse.Namespace, environment: Mapping[str, str]) 
         name = name or json.loads((config / "config.json").read_bytes())["currentContext"]
         path = config / "contexts/meta" / hashlib.sha256(name.encode()).hexdigest() / "meta.json"
         return str(json.loads(path.read_bytes())["Endpoints"]["docker"]["Host"])
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):  # the default context
+    except OSError, ValueError, KeyError, TypeError, AttributeError:  # the default context
         return ""
 
 

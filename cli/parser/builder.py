@@ -44,7 +44,7 @@ def _make_help_formatter(prog: str) -> argparse.HelpFormatter:
     """Return a formatter as wide as the terminal; argparse's default imports `shutil`."""
     try:
         columns = os.get_terminal_size(sys.stdout.fileno()).columns
-    except (OSError, ValueError):  # not a terminal
+    except OSError, ValueError:  # not a terminal
         columns = HELP_COLUMNS_DEFAULT
     columns = min(max(columns, HELP_COLUMNS_MIN), HELP_COLUMNS_MAX)
     return _ParagraphHelpFormatter(prog, width=columns - 2, max_help_position=columns // 3)
@@ -65,6 +65,7 @@ class _Parser(argparse.ArgumentParser):
     actions: Any = None
 
     def __init__(self, **options: Any) -> None:
+        options["color"] = False  # as in the parts of the help that argparse does not format
         super().__init__(allow_abbrev=False, formatter_class=_make_help_formatter, **options)
 
     def add_subparsers(self, **options: Any) -> Any:
@@ -132,7 +133,7 @@ class _VerbParser(_Parser):
             module.add_arguments(self)
         return super().parse_known_args(args, namespace)
 
-    def format_help(self) -> str:
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
         """Return the help of a verb or of one of its actions, followed by its examples."""
         if self.verb in PREFIXES:
             return _format_command_list(
@@ -141,7 +142,7 @@ class _VerbParser(_Parser):
                 f"{PREFIXES[self.verb].capitalize()}.",
             )
         examples = format_examples(self.prog.removeprefix("dray "), indent="  ")
-        return f"{super().format_help()}\n{EXAMPLES_HEADING}\n{examples}"
+        return f"{super().format_help(formatter)}\n{EXAMPLES_HEADING}\n{examples}"
 
 
 class _TopLevelParser(_Parser):
@@ -155,7 +156,7 @@ class _TopLevelParser(_Parser):
                 self.actions.add_parser(word).verb = word
         return super().parse_known_args(args, namespace)
 
-    def format_help(self) -> str:
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
         """Return the everyday commands; after `--all`, every command and the global flags."""
         description = "Run Compose projects on a cluster."
         if "--all" in self.command_line:

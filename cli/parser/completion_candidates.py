@@ -10,7 +10,7 @@ import argparse
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.parser.tree import VERBS
 from dray.errors import DrayError, Unavailable
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 
 RESPONSE_TIMEOUT_S: Final = 1.0  # short, because the user is waiting after pressing Tab
-_T = TypeVar("_T")
 
 # bash expands completions, including command substitutions, and other users choose the names.
 _SHELL_SAFE_NAME: Final = re.compile(r"[\w./:@-]+")
@@ -91,7 +90,7 @@ def list_candidates(context: Context, kind: str) -> list[str]:
     )
 
 
-def _query_cluster(context: Context, query: Callable[[Client], Awaitable[_T]]) -> _T:
+def _query_cluster[T](context: Context, query: Callable[[Client], Awaitable[T]]) -> T:
     """Run a query against the cluster with a short timeout.
 
     Raises:
@@ -99,7 +98,7 @@ def _query_cluster(context: Context, query: Callable[[Client], Awaitable[_T]]) -
     """
     import asyncio
 
-    async def in_time(client: Client) -> _T:
+    async def in_time(client: Client) -> T:
         async with asyncio.timeout(RESPONSE_TIMEOUT_S):
             return await query(client)
 

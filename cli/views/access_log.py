@@ -86,7 +86,7 @@ class AccessLogFormatter:
         try:
             record = json.loads(text)
             return self._format_request(record, record["request"])
-        except (ValueError, LookupError, TypeError, AttributeError):
+        except ValueError, LookupError, TypeError, AttributeError:
             return ""  # another message of the proxy
 
     def _format_request(self, record: dict[str, Any], request: dict[str, Any]) -> str:

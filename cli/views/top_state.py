@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import (
@@ -27,9 +27,6 @@ if TYPE_CHECKING:
     from dray.model import SlotKey
     from dray.views import Node, ObjectChange, Task
 
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 NON_TABLE_LINES: Final = 6  # summary, headings and space
 TABLE_ROWS_MIN: Final = 2  # of each table, however small the terminal
@@ -129,7 +126,7 @@ def _used_fraction(used: int, total: int) -> float:
     return min(1.0, used / total) if total else 0.0
 
 
-def _upsert_or_delete(objects: dict[K, V], key: K, value: V, is_deleted: bool) -> None:
+def _upsert_or_delete[K, V](objects: dict[K, V], key: K, value: V, is_deleted: bool) -> None:
     if is_deleted:
         objects.pop(key, None)
     else:

@@ -168,6 +168,6 @@ async def _confirm_session(client: Client) -> bool:
         await asyncio.wait_for(client.get_web_session(), _CONFIRM_INTERVAL_S)
     except PermissionDenied:
         raise
-    except (DrayError, TimeoutError):  # any failure counts as no response
+    except DrayError, TimeoutError:  # any failure counts as no response
         return False
     return True

@@ -44,7 +44,7 @@ class RestoreVolume:
 
 VolumeAction: TypeAlias = BackUpVolume | RestoreVolume
 _Reply: TypeAlias = BackUpVolumeResponse | RestoreVolumeResponse
-_Replies: TypeAlias = AsyncGenerator[_Reply, None]
+_Replies: TypeAlias = AsyncGenerator[_Reply]
 
 
 class Preview(NamedTuple):
@@ -75,7 +75,7 @@ async def preview_volume_action(action: VolumeAction, client: Client) -> Preview
     return Preview(f"Restore {name}", tuple(lines), {"node": plan.node})
 
 
-async def start_volume_action(action: VolumeAction, client: Client) -> AsyncGenerator[str, None]:
+async def start_volume_action(action: VolumeAction, client: Client) -> AsyncGenerator[str]:
     """Have the cluster store an operation; return the reports about it, as lines of JSON.
 
     Each has a `state` and a `text`. The last one's state is "done", "failed" or "unknown".
@@ -95,14 +95,12 @@ async def start_volume_action(action: VolumeAction, client: Client) -> AsyncGene
 
 def _restore(
     action: RestoreVolume, client: Client, write: Write
-) -> AsyncGenerator[RestoreVolumeResponse, None]:
+) -> AsyncGenerator[RestoreVolumeResponse]:
     selection = BackupSelection(action.backup_id)
     return client.restore_volume(action.project, action.volume, selection, write, node=action.node)
 
 
-async def _report(
-    action: VolumeAction, first: _Reply, replies: _Replies
-) -> AsyncGenerator[str, None]:
+async def _report(action: VolumeAction, first: _Reply, replies: _Replies) -> AsyncGenerator[str]:
     def encode(state: str, text: str) -> str:
         return json.dumps({"state": state, "text": text}) + "\n"
 

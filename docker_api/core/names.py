@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.docker_api.core.values import Json, derive_object_id, get_string_map
 from dray.model import ConfigSpec, NetworkSpec, ProjectSpec, SecretSpec, StringMap, VolumeSpec
@@ -28,8 +28,6 @@ __all__ = [
 STACK_LABEL: Final = "com.docker.stack.namespace"
 IMAGE_LABEL: Final = "com.docker.stack.image"
 """What `docker stack deploy` compares the file's image with."""
-
-_ResourceT = TypeVar("_ResourceT", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 
 
 def add_stack_label(project: str, labels: StringMap) -> dict[str, str]:
@@ -98,5 +96,7 @@ def index_resource_names(projects: Iterable[ProjectSpec]) -> dict[str, dict[str,
     return by_section
 
 
-def _index_by_key(entries: Iterable[_ResourceT]) -> dict[str, _ResourceT]:
+def _index_by_key[ResourceT: (NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)](
+    entries: Iterable[ResourceT],
+) -> dict[str, ResourceT]:
     return {entry.key: entry for entry in entries}

@@ -6,7 +6,7 @@ import dataclasses
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dray.compose import Loaded, LoadRequest, Problem, load
 from dray.docker_api.core.answers.cluster_objects import IMAGE_ARCHITECTURE_BY_ENGINE_NAME
@@ -33,7 +33,6 @@ _GENERATED_FILE_PATH: Final = "/request.yaml"
 _REPORTED_PROBLEMS_MAX: Final = 5
 # The platform of non-images, such as attestations.
 _UNKNOWN_PLATFORM_VALUES: Final = ("", "unknown")
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,7 +224,7 @@ def apply_service_changes(
     return dataclasses.replace(wanted, project=project)
 
 
-def _merge_changes(current: _T, reported: Any, wanted: Any) -> _T:
+def _merge_changes[T](current: T, reported: Any, wanted: Any) -> T:
     """Return `current`, changed where the requested value differs from the reported one."""
     if reported == wanted:
         return current
@@ -257,7 +256,7 @@ def _merge_changes(current: _T, reported: Any, wanted: Any) -> _T:
                     else [new]
                 )
             )
-    changed: _T = wanted
+    changed: T = wanted
     return changed
 
 

@@ -9,7 +9,7 @@ import base64
 import datetime
 import hashlib
 import json
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from dray.errors import DrayError, ErrorCode, InvalidRequest
 
@@ -20,7 +20,6 @@ ZERO_TIMESTAMP: Final = "0001-01-01T00:00:00Z"
 _ID_LENGTH: Final = 25  # as Swarm's own ids
 
 _TYPE_NAMES: Final = {dict: "an object", list: "a list", str: "a string", int: "an integer"}
-_T = TypeVar("_T")
 
 _HTTP_STATUS_BY_ERROR_CODE: Final = {
     ErrorCode.INVALID_ARGUMENT: 400,
@@ -141,12 +140,12 @@ def get_integer(source: Json, name: str) -> int | None:
     return _get_typed(source, name, int)
 
 
-def _get_typed(source: Json, name: str, kind: type[_T]) -> _T | None:
+def _get_typed[T](source: Json, name: str, kind: type[T]) -> T | None:
     value = source.get(name)
     return None if value is None else _check_type(value, name, kind)
 
 
-def _check_type(value: Any, name: str, kind: type[_T]) -> _T:
+def _check_type[T](value: Any, name: str, kind: type[T]) -> T:
     if not isinstance(value, kind) or isinstance(value, bool):
         raise InvalidRequest(f"{name[:100]} is not {_TYPE_NAMES[kind]}")
     return value

@@ -293,7 +293,7 @@ def verify_issuer(certificate: bytes, authorities: Sequence[bytes]) -> VerifiedC
     for position, pem in enumerate(authorities):
         try:
             parsed.verify_directly_issued_by(x509.load_pem_x509_certificate(pem))
-        except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
             # Not signed by this CA.
             continue
         issued_s = parsed.not_valid_before_utc.timestamp() + NOT_BEFORE_BACKDATE_S
@@ -324,7 +324,7 @@ def is_issued_for_key(certificate: bytes, key: PrivateKey, authorities: bytes) -
 def _parse_identity(certificate: x509.Certificate) -> Identity | None:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (x509.ExtensionNotFound, ValueError):
+    except x509.ExtensionNotFound, ValueError:
         return None
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     return Identity.parse(uris[0]) if len(uris) == 1 else None

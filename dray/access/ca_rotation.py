@@ -144,7 +144,7 @@ class EtcdStartRecord:
         try:
             record = json.loads(authorities.with_suffix(".started").read_bytes())
             return cls(int(record["pid"]), tuple(map(str, record["trusted"])))
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             # A missing or damaged file counts as none.
             return None
 

@@ -34,7 +34,7 @@ def load_private_key(pem: bytes) -> PrivateKey | None:
     """Parse a private key; return None if it is damaged or of a type that dray does not use."""
     try:
         key = serialization.load_pem_private_key(pem, None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         return None
     return key if isinstance(key, PrivateKey) else None
 
@@ -54,6 +54,6 @@ def verify_request(request: bytes, signature: bytes, certificate: bytes) -> bool
         if not isinstance(key, PublicKey):
             return False
         key.verify(signature, _SIGNED_PREFIX + request, ec.ECDSA(hashes.SHA256()))
-    except (ValueError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion:
         return False
     return True

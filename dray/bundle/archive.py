@@ -11,9 +11,9 @@ import errno
 import hashlib
 import io
 import os
-import sys
 import tarfile
 from collections.abc import Callable, Iterator
+from compression import zstd
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -25,12 +25,6 @@ from dray.bundle.manifest import (
     render_manifest,
 )
 from dray.errors import FailedPrecondition, InvalidRequest, ResourceExhausted
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
-
 
 CHUNK_BYTES: Final = 1024**2
 HEADER_BYTES_MAX: Final = 1024**2  # between two files; `tarfile` keeps a header in memory

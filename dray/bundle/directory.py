@@ -66,7 +66,7 @@ class BundleDirectory:
                 f"{error.strerror}"
             ) from error
 
-    async def read(self, sha256: str) -> AsyncGenerator[bytes, None]:
+    async def read(self, sha256: str) -> AsyncGenerator[bytes]:
         """Yield a bundle in chunks.
 
         Raises:

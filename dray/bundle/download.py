@@ -65,7 +65,7 @@ def _download(url: str, target: Path, report: Callable[[str], None]) -> str:
         passwords.add_password(None, url, user, password)
     tls = ssl.create_default_context()
     tls.load_verify_locations(certifi.where())  # python.org's build for macOS has no CAs
-    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13's default refuses many private CAs
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python's default refuses many private CAs
     handlers = (request.HTTPSHandler(context=tls), request.HTTPBasicAuthHandler(passwords))
     opener = request.build_opener(*handlers)
     opener.addheaders = [("User-Agent", f"dray/{__version__}")]

@@ -13,7 +13,7 @@ from dray.errors import FailedPrecondition, InvalidRequest
 FORMAT: Final = 1
 MANIFEST_NAME: Final = "bundle.json"
 MANIFEST_BYTES_MAX: Final = 16 * 1024**2  # a bundle's has 1.3 MB
-UNPACKED_BYTES_MAX: Final = 4 * 1024**3  # a bundle has 350 MB
+UNPACKED_BYTES_MAX: Final = 4 * 1024**3  # a bundle has 405 MB
 ARCHITECTURES_BY_MACHINE: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 """Bundle architectures by the output of `uname -m`."""
 

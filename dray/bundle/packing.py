@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 import tarfile
 from collections.abc import Callable, Iterator
+from compression import zstd
 from pathlib import Path
 from typing import Final
 
 from dray.bundle.manifest import MANIFEST_NAME, Manifest, render_manifest
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 FAST_LEVEL: Final = 3
 CHUNK_BYTES: Final = 512 * 1024

@@ -6,12 +6,9 @@ import asyncio
 import functools
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from dray.client.client import Client
-
-_P = ParamSpec("_P")
-_V = TypeVar("_V")
 
 
 class LoopThread:
@@ -28,7 +25,7 @@ class LoopThread:
         self._loop.run_until_complete(self._loop.shutdown_asyncgens())
         self._loop.close()
 
-    def wait(self, work: Coroutine[Any, Any, _V]) -> _V:
+    def wait[V](self, work: Coroutine[Any, Any, V]) -> V:
         """Run a coroutine there and return its result; a KeyboardInterrupt here cancels it."""
         future = asyncio.run_coroutine_threadsafe(work, self._loop)
         try:
@@ -55,7 +52,7 @@ class BlockingCore:
     client: Client
     thread: LoopThread
 
-    def iterate(self, source: AsyncIterator[_V]) -> Iterator[_V]:
+    def iterate[V](self, source: AsyncIterator[V]) -> Iterator[V]:
         """Wrap an async iterator in a blocking one; closing the wrapper closes the source."""
         try:
             while True:
@@ -69,28 +66,28 @@ class BlockingCore:
                 self.thread.wait(close())
 
 
-async def _await_next_item(source: AsyncIterator[_V]) -> _V:
+async def _await_next_item[V](source: AsyncIterator[V]) -> V:
     return await anext(source)
 
 
-def wrap_call(
-    method: Callable[Concatenate[Client, _P], Coroutine[Any, Any, _V]],
-) -> Callable[Concatenate[BlockingCore, _P], _V]:
+def wrap_call[**P, V](
+    method: Callable[Concatenate[Client, P], Coroutine[Any, Any, V]],
+) -> Callable[Concatenate[BlockingCore, P], V]:
     """Return the synchronous form of a call."""
 
-    def wait(self: BlockingCore, /, *args: _P.args, **kwargs: _P.kwargs) -> _V:
+    def wait(self: BlockingCore, /, *args: P.args, **kwargs: P.kwargs) -> V:
         return self.thread.wait(method(self.client, *args, **kwargs))
 
     functools.update_wrapper(wait, method)
     return wait
 
 
-def wrap_stream(
-    method: Callable[Concatenate[Client, _P], AsyncIterator[_V]],
-) -> Callable[Concatenate[BlockingCore, _P], Iterator[_V]]:
+def wrap_stream[**P, V](
+    method: Callable[Concatenate[Client, P], AsyncIterator[V]],
+) -> Callable[Concatenate[BlockingCore, P], Iterator[V]]:
     """Return the synchronous form of a stream: an iterator; closing it ends the stream."""
 
-    def iterate(self: BlockingCore, /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_V]:
+    def iterate(self: BlockingCore, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[V]:
         return self.iterate(method(self.client, *args, **kwargs))
 
     functools.update_wrapper(iterate, method)

@@ -13,7 +13,7 @@ import itertools
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence, Set
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc
 from google.protobuf.message import Message
@@ -32,9 +32,6 @@ from dray.errors import (
 from dray.retry import Backoff, retry
 from dray.tls import Tls, client_channel
 from dray.utils.polling import poll
-
-_V = TypeVar("_V")
-ReplyT = TypeVar("ReplyT", bound=Message)
 
 _RPC_PATH_PREFIX: Final = "/dray.api.v1.ClusterService/"
 _FIREWALL_HINT: Final = (
@@ -125,7 +122,7 @@ class Channels:
             return False
         return self._channels[self._current_index].get_state() is grpc.ChannelConnectivity.READY
 
-    async def unary(
+    async def unary[ReplyT: Message](
         self,
         method: str,
         request: Message,
@@ -203,7 +200,7 @@ class Channels:
         is_late = self._clock.monotonic_s() - started_s >= self._limits.unreachable_s
         return is_late and not self._has_any_responded and len(tried) == len(self._channels)
 
-    async def _call_once(
+    async def _call_once[ReplyT: Message](
         self, method: str, request: Message, reply_type: type[ReplyT], timeout_s: float
     ) -> ReplyT:
         if self._is_closed:
@@ -267,13 +264,13 @@ class Channels:
             self.fail_over()
         return error
 
-    async def stream(
+    async def stream[ReplyT: Message](
         self,
         method: str,
         request: Message,
         reply_type: type[ReplyT],
         timeout_s: float | None = None,
-    ) -> AsyncGenerator[ReplyT, None]:
+    ) -> AsyncGenerator[ReplyT]:
         """Yield the replies of a server-streaming call to one scheduler, without retries.
 
         Raises:
@@ -296,7 +293,7 @@ class Channels:
         finally:
             call.cancel()
 
-    async def call_bidirectional(
+    async def call_bidirectional[ReplyT: Message](
         self, method: str, requests: Sequence[Message], reply_type: type[ReplyT], size_s: float
     ) -> list[ReplyT]:
         """Send all requests on a stream and return all replies, with retries and failover.
@@ -333,7 +330,9 @@ class Channels:
 
         return await self._retry(attempt, duration_s)
 
-    def open(self, method: str, reply_type: type[ReplyT], *, is_reply_stream: bool) -> Any:
+    def open[ReplyT: Message](
+        self, method: str, reply_type: type[ReplyT], *, is_reply_stream: bool
+    ) -> Any:
         """Open a client-streaming call to the current scheduler."""
         channel = self._channels[self._current_index]
         open_call: Callable[..., Any] = (
@@ -367,7 +366,7 @@ class Channels:
         for channel in itertools.chain(self._channels, *self._replaced_channels):
             await channel.close()
 
-    async def _retry(self, attempt: Callable[[float], Awaitable[_V]], duration_s: float) -> _V:
+    async def _retry[V](self, attempt: Callable[[float], Awaitable[V]], duration_s: float) -> V:
         try:
             return await retry(
                 attempt,

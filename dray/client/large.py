@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from dray import views
 from dray.api.v1 import cluster_pb2, spec_pb2
@@ -26,7 +26,6 @@ _ASSUMED_THROUGHPUT_BYTES_PER_S: Final = (
     500_000  # assumed minimum throughput, which extends the timeout
 )
 _PROJECT_LIST_FIELDS: Final = ("services", "networks", "volumes", "configs", "secrets")
-_T = TypeVar("_T")
 
 
 def split_into_apply_requests(
@@ -108,7 +107,7 @@ def _clear_refused_marks(parts: Sequence[Any], refusal: str) -> bool:
     return bool(refused)
 
 
-async def retry_without_marks(parts: Sequence[Any], send: Callable[[], Awaitable[_T]]) -> _T:
+async def retry_without_marks[T](parts: Sequence[Any], send: Callable[[], Awaitable[T]]) -> T:
     """Send the messages of a project. An older scheduler gets them without the marks it refuses."""
     try:
         return await send()

@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc
 
@@ -23,7 +23,6 @@ from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.retry import Backoff
 
-_V = TypeVar("_V")
 _RECONNECT_BACKOFF: Final = Backoff(first_s=0.05, max_s=2.0)
 _FAILURES_MAX: Final = 30  # consecutive failures of a watch, about 50 s
 
@@ -100,7 +99,7 @@ class StreamCalls(ClientCore):
         previous: bool = False,
         revision: int | None = None,
         grep: str = "",
-    ) -> AsyncGenerator[views.StreamLogsResponse, None]:
+    ) -> AsyncGenerator[views.StreamLogsResponse]:
         """Yield log lines, merged in time order, and notes about missing ones.
 
         Args:
@@ -139,7 +138,7 @@ class StreamCalls(ClientCore):
         is_patient: bool = False,
         with_environment: bool = True,
         on_break: Callable[[DrayError], None] | None = None,
-    ) -> AsyncGenerator[views.WatchResponse, None]:
+    ) -> AsyncGenerator[views.WatchResponse]:
         """Yield the current objects, then every change; resumes after a broken connection.
 
         A reply with `is_reset` means: discard everything received so far. Nothing is lost or
@@ -209,7 +208,7 @@ class StreamCalls(ClientCore):
 
     async def forward_port(
         self, target: views.PortTarget, data: AsyncIterable[bytes]
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Connect to a TCP port of a running container; yield what it sends until it closes.
 
         Args:
@@ -336,7 +335,7 @@ class StreamCalls(ClientCore):
 
     async def fetch_image(
         self, node: str, image: views.ImageFetch, *, project: str = ""
-    ) -> AsyncGenerator[views.FetchImageResponse, None]:
+    ) -> AsyncGenerator[views.FetchImageResponse]:
         """Make a node pull an image from its registry; yield the progress.
 
         Nothing is yielded when the node has the image already; at the end it has it.
@@ -359,7 +358,7 @@ class StreamCalls(ClientCore):
 
     async def inspect_images(
         self, node: str, query: views.ImageQuery, *, project: str = ""
-    ) -> AsyncGenerator[views.ImageInfo, None]:
+    ) -> AsyncGenerator[views.ImageInfo]:
         """Look up images in a node's engine or in their registries; yield each result.
 
         Args:
@@ -406,7 +405,7 @@ class StreamCalls(ClientCore):
 
     async def remove_storage(
         self, node: str, removal: views.StorageRemoval
-    ) -> AsyncGenerator[views.StorageRemoved, None]:
+    ) -> AsyncGenerator[views.StorageRemoved]:
         """Remove images, volumes and build cache from a node; yield each outcome.
 
         Args:
@@ -421,7 +420,7 @@ class StreamCalls(ClientCore):
             if removed is not None:
                 yield removed
 
-    async def copy_from_task(self, options: views.CopyOptions) -> AsyncGenerator[bytes, None]:
+    async def copy_from_task(self, options: views.CopyOptions) -> AsyncGenerator[bytes]:
         """Yield a tar archive of a path in a container, in chunks of at most 64 KiB.
 
         Raises:
@@ -436,9 +435,7 @@ class StreamCalls(ClientCore):
             if reply.archive:
                 yield reply.archive
 
-    async def _stream_and_decode(
-        self, request: Any, reply_class: type[_V]
-    ) -> AsyncGenerator[_V, None]:
+    async def _stream_and_decode[V](self, request: Any, reply_class: type[V]) -> AsyncGenerator[V]:
         """Make the streaming RPC named after the request's type, and convert its replies."""
         await self._select_reachable_scheduler()
         request.header.CopyFrom(self.header())

@@ -14,7 +14,7 @@ import threading
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from dray import views
 from dray.addresses import HostPort
@@ -25,8 +25,6 @@ from dray.client.client import Client
 from dray.client.streams import ExecSession
 from dray.errors import DrayError
 from dray.tls import Tls
-
-_V = TypeVar("_V")
 
 
 class SyncExecSession:
@@ -164,7 +162,7 @@ class SyncClient(BlockingCalls):
             self.thread.wait(_exit_context(context))
 
 
-async def _enter_context(context: AbstractAsyncContextManager[_V]) -> _V:
+async def _enter_context[V](context: AbstractAsyncContextManager[V]) -> V:
     return await context.__aenter__()
 
 

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import dataclasses
 from collections.abc import AsyncIterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -21,7 +21,6 @@ from dray.wire_versions import WireMinor
 LIST_ITEMS_MAX: Final = 1_000_000  # items of one list in memory; more: ask by project or node
 _LIST_ATTEMPTS_MAX: Final = 5  # attempts at a list whose revision gets compacted
 _PREFETCH_SEND_DELAY_S: Final = 0.001  # lets a request go out before decoding blocks the event loop
-_V = TypeVar("_V")
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -55,9 +54,9 @@ DEFAULT_WRITE: Final[Write] = Write()
 class UnaryCalls(ClientCore):
     """What all unary calls of a client share."""
 
-    async def _call(
-        self, request: Any, reply_class: type[_V], *, is_write: bool = False, extra_s: float = 0.0
-    ) -> _V:
+    async def _call[V](
+        self, request: Any, reply_class: type[V], *, is_write: bool = False, extra_s: float = 0.0
+    ) -> V:
         """Make the RPC named after the request's type, and convert the reply."""
         return from_proto(
             await self._call_raw(request, is_write=is_write, extra_s=extra_s), reply_class
@@ -75,9 +74,9 @@ class UnaryCalls(ClientCore):
             self.note(from_proto(message.header, views.ResponseHeader))
         return message
 
-    async def _call_write(
-        self, request: Any, write: Write, reply_class: type[_V], *, extra_s: float = 0.0
-    ) -> _V:
+    async def _call_write[V](
+        self, request: Any, write: Write, reply_class: type[V], *, extra_s: float = 0.0
+    ) -> V:
         if write.stop_grace_s is not None:
             await self._require_stop_options()
         request.write.CopyFrom(self._encode_write_options(write))
@@ -101,7 +100,7 @@ class UnaryCalls(ClientCore):
             summarizes_risks=write.summarizes_risks,
         )
 
-    async def _list_with_retries(self, request: Any, reply_class: type[_V], items: str) -> _V:
+    async def _list_with_retries[V](self, request: Any, reply_class: type[V], items: str) -> V:
         """Return all pages of a list as one reply; start over if its revision is compacted."""
         for _ in range(_LIST_ATTEMPTS_MAX - 1):
             try:
@@ -111,7 +110,7 @@ class UnaryCalls(ClientCore):
                     raise
         return await self._fetch_all_pages(request, reply_class, items)
 
-    async def _fetch_all_pages(self, request: Any, reply_class: type[_V], items: str) -> _V:
+    async def _fetch_all_pages[V](self, request: Any, reply_class: type[V], items: str) -> V:
         """Return all pages as one reply, prefetching the next page while decoding one."""
         collected: list[Any] = []
         request.page.Clear()
@@ -128,7 +127,7 @@ class UnaryCalls(ClientCore):
                         hint="filter by project or node",
                     )
                 if next_page is None:
-                    merged: _V = dataclasses.replace(reply, **{items: tuple(collected)})
+                    merged: V = dataclasses.replace(reply, **{items: tuple(collected)})
                     return merged
                 message = await next_page
 

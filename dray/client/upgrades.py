@@ -30,7 +30,7 @@ class UpgradeCalls(StreamCalls, UnaryCalls):
 
     async def download_bundle(
         self, sha256: str = "", *, version: str = "", architecture: str = ""
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield the current scheduler's bundle, or one of the latest upgrade, without retries."""
         request = cluster_pb2.DownloadBundleRequest(
             header=self.header(), sha256=sha256, version=version, architecture=architecture

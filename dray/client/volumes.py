@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from dray import views
 from dray.api.v1 import backup_pb2, cluster_pb2, directories_pb2, spec_pb2
@@ -23,7 +23,6 @@ from dray.model import SlotKey
 if TYPE_CHECKING:
     from dray.model import ServerDirectory, VolumeSpec
 
-_V = TypeVar("_V")
 _RESUME_ATTEMPTS_MAX: Final = 30  # a second apart; an election takes about ten
 _DIRECTORY_S: Final = 600.0  # for copying and comparing files
 
@@ -39,7 +38,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         write: Write = DEFAULT_WRITE,
         *,
         replace: bool = False,
-    ) -> AsyncGenerator[views.SetBackupTargetResponse, None]:
+    ) -> AsyncGenerator[views.SetBackupTargetResponse]:
         """Create or open a restic repository, and add it as a backup target."""
         request = cluster_pb2.SetBackupTargetRequest(
             write=self._encode_write_options(write),
@@ -62,9 +61,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         request = cluster_pb2.RemoveBackupTargetRequest(name=name, force=force)
         return await self._call_write(request, write, views.RemoveBackupTargetResponse)
 
-    def back_up_cluster(
-        self, target: str = ""
-    ) -> AsyncGenerator[views.BackUpClusterResponse, None]:
+    def back_up_cluster(self, target: str = "") -> AsyncGenerator[views.BackUpClusterResponse]:
         """Save the cluster's state to a backup target; empty: to the only one."""
         request = cluster_pb2.BackUpClusterRequest(target=target)
         return self._stream_and_decode(request, views.BackUpClusterResponse)
@@ -91,7 +88,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
 
     def back_up_volume(
         self, project: str, volume: str, *, target: str = "", accept_size: bool = False
-    ) -> AsyncGenerator[views.BackUpVolumeResponse, None]:
+    ) -> AsyncGenerator[views.BackUpVolumeResponse]:
         """Back up a volume now, with those that its policy saves at the same moment.
 
         With `accept_size`, the volume has really shrunk: its backup is not suspect.
@@ -111,7 +108,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         node: str = "",
         source: tuple[str, str] = ("", ""),
         discard_old_data: bool = False,
-    ) -> AsyncGenerator[views.RestoreVolumeResponse, None]:
+    ) -> AsyncGenerator[views.RestoreVolumeResponse]:
         """Replace a volume by a backup, or create it. The first response is the plan.
 
         Args:
@@ -137,7 +134,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
 
     def verify_backup(
         self, project: str, volume: str, selection: views.BackupSelection | None = None
-    ) -> AsyncGenerator[views.VerifyBackupResponse, None]:
+    ) -> AsyncGenerator[views.VerifyBackupResponse]:
         """Restore a backup temporarily, check its checksums, and start a database on it."""
         request = cluster_pb2.VerifyBackupRequest(
             project=project,
@@ -148,7 +145,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
 
     def copy_volume(
         self, project: str, volume: str, source_node: str, node: str
-    ) -> AsyncGenerator[views.CopyVolumeResponse, None]:
+    ) -> AsyncGenerator[views.CopyVolumeResponse]:
         """Copy an unused volume, by its Docker name, to a node that lacks it; see `move_volume`."""
         request = cluster_pb2.CopyVolumeRequest(
             project=project, volume=volume, source_node=source_node, node=node
@@ -163,7 +160,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         write: Write = DEFAULT_WRITE,
         *,
         source_node: str = "",
-    ) -> AsyncGenerator[views.TransferVolumeResponse, None]:
+    ) -> AsyncGenerator[views.TransferVolumeResponse]:
         """Move a volume without replicas, by its Docker name, and remove the old copy.
 
         The move stops a set's member whose only volume it is. Stop any other service first.
@@ -207,7 +204,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         *,
         node: str = "",
         is_recovery: bool = False,
-    ) -> AsyncGenerator[views.PromoteReplicaResponse, None]:
+    ) -> AsyncGenerator[views.PromoteReplicaResponse]:
         """Move a replicated volume without loss, or recover a lost one from a replica."""
         request = cluster_pb2.PromoteReplicaRequest(
             write=self._encode_write_options(write),
@@ -220,7 +217,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
 
     def fork_volume(
         self, project: str, volume: str, write: Write = DEFAULT_WRITE, *, source: tuple[str, str]
-    ) -> AsyncGenerator[views.ForkVolumeResponse, None]:
+    ) -> AsyncGenerator[views.ForkVolumeResponse]:
         """Make a volume a copy of the replicated `source`, a project and its volume."""
         request = cluster_pb2.ForkVolumeRequest(
             write=self._encode_write_options(write),
@@ -310,16 +307,14 @@ class VolumeCalls(StreamCalls, UnaryCalls):
 
     def revert_project_data(
         self, project: str, write: Write = DEFAULT_WRITE, *, snapshot_id: str = ""
-    ) -> AsyncGenerator[views.RevertProjectDataResponse, None]:
+    ) -> AsyncGenerator[views.RevertProjectDataResponse]:
         """Undo the last apply of a project, with the data of its replicated volumes."""
         request = cluster_pb2.RevertProjectDataRequest(
             write=self._encode_write_options(write), project=project, snapshot_id=snapshot_id
         )
         return self._follow_operation(request, views.RevertProjectDataResponse)
 
-    async def _follow_operation(
-        self, request: Any, reply_class: type[_V]
-    ) -> AsyncGenerator[_V, None]:
+    async def _follow_operation[V](self, request: Any, reply_class: type[V]) -> AsyncGenerator[V]:
         """Yield the responses of an operation on a volume, also across a change of leader.
 
         A repeated request finds its operation by its id. The failure of one is never retryable.

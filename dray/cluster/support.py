@@ -89,7 +89,7 @@ def filter_log(log: bytes) -> str:
 def _filter_line(line: str) -> str:
     try:
         fields = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fields = None
     if not isinstance(fields, dict) or "level" not in fields:
         return redact_text(line) if _EXIT_LINE.match(line) else _filter_traceback(line) or OMITTED

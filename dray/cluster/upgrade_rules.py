@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Sequence
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 BUNDLE_BYTES_MAX: Final = 1024**3
 # The way back must be complete before the tasks of a stalled node move, after 20 s.
@@ -26,10 +26,9 @@ class _Member(Protocol):
     def is_leader(self) -> bool: ...
 
 
-_MemberT = TypeVar("_MemberT", bound=_Member)
-
-
-def choose_batch(candidates: Sequence[_MemberT], worker_count: int) -> list[_MemberT]:
+def choose_batch[MemberT: _Member](
+    candidates: Sequence[MemberT], worker_count: int
+) -> list[MemberT]:
     """Return the nodes that restart next: one manager, the leader last, or a tenth of the workers.
 
     Args:

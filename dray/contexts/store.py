@@ -70,7 +70,7 @@ class ContextStore:
                 raise FileNotFoundError
             with path.open("rb") as file:
                 content = file.read(_FILE_BYTES_MAX)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             raise UsageError(
                 f"there is no context {name!r}",
                 hint="`dray context ls` lists them, `dray context use NAME` chooses one",

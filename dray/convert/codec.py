@@ -19,7 +19,7 @@ import types
 import typing
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import MISSING, dataclass
-from typing import Any, Final, Generic, TypeVar, get_args, get_origin
+from typing import Any, Final, get_args, get_origin
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor, FileDescriptor
 from google.protobuf.message import DecodeError, Message
@@ -46,9 +46,6 @@ from dray.convert.fields import ConversionError, FieldConverter
 from dray.errors import InvalidRequest
 from dray.model.values import StringMap
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
-
-ModelT = TypeVar("ModelT")
-MessageT = TypeVar("MessageT", bound=Message)
 
 # The messages that mirror a class of the model, by its name.
 CONVERTED: Final[dict[str, Descriptor]] = {
@@ -116,7 +113,7 @@ def to_bytes(value: object) -> bytes:
     return to_proto(value, _message_class(type(value))).SerializeToString()
 
 
-def from_bytes(data: bytes, cls: type[ModelT], *, name: str = "") -> ModelT:
+def from_bytes[ModelT](data: bytes, cls: type[ModelT], *, name: str = "") -> ModelT:
     """Deserialize a protobuf message into an instance of `cls`.
 
     Raises:
@@ -125,7 +122,7 @@ def from_bytes(data: bytes, cls: type[ModelT], *, name: str = "") -> ModelT:
     return from_proto(parse(data, _message_class(cls)), cls, name=name)
 
 
-def to_proto(value: object, message_type: type[MessageT]) -> MessageT:
+def to_proto[MessageT: Message](value: object, message_type: type[MessageT]) -> MessageT:
     """Convert a dataclass to its protobuf message.
 
     Args:
@@ -144,7 +141,7 @@ def to_proto(value: object, message_type: type[MessageT]) -> MessageT:
         raise _to_invalid_request(problem, "") from None
 
 
-def from_proto(message: Message, cls: type[ModelT], *, name: str = "") -> ModelT:
+def from_proto[ModelT](message: Message, cls: type[ModelT], *, name: str = "") -> ModelT:
     """Convert a protobuf message to an instance of `cls`.
 
     Fields that this version does not know are ignored: see `refuse_unknown_fields`.
@@ -168,7 +165,7 @@ def from_proto(message: Message, cls: type[ModelT], *, name: str = "") -> ModelT
     return value
 
 
-def parse(data: bytes, message_type: type[MessageT]) -> MessageT:
+def parse[MessageT: Message](data: bytes, message_type: type[MessageT]) -> MessageT:
     """Return the message in `data`, not yet checked in any other way.
 
     Raises:
@@ -181,7 +178,7 @@ def parse(data: bytes, message_type: type[MessageT]) -> MessageT:
         raise InvalidRequest(f"{len(data)} bytes are not a valid {name}") from error
 
 
-class OneofConverter(Generic[ModelT, MessageT]):
+class OneofConverter[ModelT, MessageT: Message]:
     """Converts messages that hold one of several others in the oneof `message`."""
 
     def __init__(self, message_type: type[MessageT], classes: Iterable[type[Any]]) -> None:

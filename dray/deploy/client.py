@@ -7,7 +7,7 @@ import functools
 import importlib
 import os
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TextIO, TypeAlias
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, TextIO, TypeAlias
 
 from dray.client import Client, SyncClient
 
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from dray.deploy.result import UpResult
 
 
-_P = ParamSpec("_P")
 _Path: TypeAlias = "str | os.PathLike[str]"
 
 
@@ -94,10 +93,10 @@ class ComposeClient(Client):
         )
 
 
-def _make_blocking(
-    method: Callable[Concatenate[ComposeClient, _P], Coroutine[Any, Any, UpResult]],
-) -> Callable[Concatenate[SyncComposeClient, _P], UpResult]:
-    def wait(self: SyncComposeClient, /, *args: _P.args, **kwargs: _P.kwargs) -> UpResult:
+def _make_blocking[**P](
+    method: Callable[Concatenate[ComposeClient, P], Coroutine[Any, Any, UpResult]],
+) -> Callable[Concatenate[SyncComposeClient, P], UpResult]:
+    def wait(self: SyncComposeClient, /, *args: P.args, **kwargs: P.kwargs) -> UpResult:
         return self.thread.wait(method(self.client, *args, **kwargs))
 
     functools.update_wrapper(wait, method)

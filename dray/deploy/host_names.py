@@ -80,7 +80,7 @@ def resolve_host_names(hosts: Iterable[str]) -> AddressesByHost:
         except socket.gaierror as error:
             if error.errno in (socket.EAI_NONAME, socket.EAI_NODATA):
                 resolved[host] = frozenset()
-        except (OSError, UnicodeError):  # without a result, the name gets no warning
+        except OSError, UnicodeError:  # without a result, the name gets no warning
             return
 
     # Daemon threads, so that a slow lookup does not delay the exit.

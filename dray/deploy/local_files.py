@@ -81,7 +81,7 @@ def read_mount_source(path: str, *, with_litter: bool = False) -> MountSource:
     is_ignored: _NameFilter = (lambda _: False) if with_litter else is_litter
     try:
         mode = os.stat(path).st_mode
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         if os.path.islink(path):
             obstacle = f"is a link to {os.readlink(path)}, which does not exist"
             return MountSource(MountSourceKind.OTHER, not_copyable_reason=obstacle)
@@ -113,7 +113,7 @@ def list_copyable_files(directory: str) -> tuple[str, ...] | None:
     """Return the relative paths of all files below a directory; None if it cannot be copied."""
     try:
         return _list_files(directory, is_litter)
-    except (_NotCopyableError, OSError):  # the caller treats the directory as not copyable
+    except _NotCopyableError, OSError:  # the caller treats the directory as not copyable
         return None
 
 
@@ -133,7 +133,7 @@ def _read_file(path: str) -> LocalFile:
 def _is_copyable_without_links(directory: str) -> bool:
     try:
         _read_directory(directory, is_litter, skips_links=True)
-    except (_NotCopyableError, OSError):  # the caller already has a reason to report
+    except _NotCopyableError, OSError:  # the caller already has a reason to report
         return False
     return True
 

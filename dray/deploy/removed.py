@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from dray.errors import FailedPrecondition, NotFound
 
@@ -15,10 +15,8 @@ if TYPE_CHECKING:
 
 _POLL_INTERVAL_S: Final = 0.5
 
-T = TypeVar("T")
 
-
-async def retry_after_removal(
+async def retry_after_removal[T](
     client: Client,
     output: DeployOutput,
     project: str,

@@ -106,7 +106,7 @@ class ComposePlugin:
                 keys = ("cluster_id", "directory", "engine_socket", "node_id")
                 fields = (str(stored.get(key, "")) for key in keys)
                 projects.append(ImportedProject(path.stem, *fields))
-            except (ValueError, AttributeError):
+            except ValueError, AttributeError:
                 projects.append(ImportedProject(path.stem, "", "", ""))
         return projects
 

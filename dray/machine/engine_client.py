@@ -15,7 +15,7 @@ import tempfile
 import threading
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import requests  # noqa: TID251 - the docker SDK is built on it
 from docker import APIClient
@@ -33,7 +33,6 @@ _READ_CHUNK_BYTES: Final = 65_536
 _MAX_STDERR_BYTES: Final = 2_000
 _COMMAND_EXIT_TIMEOUT_S: Final = 1.0  # for the docker command to print why it failed
 
-_T = TypeVar("_T")
 
 Dialer: TypeAlias = Callable[[], AbstractContextManager[socket.socket]]
 """Opens a connection to an engine, and closes it on exit. Raises a DrayError if it cannot."""
@@ -186,11 +185,11 @@ class EngineClient:
         self._timeout_s = timeout_s
         self._api_version = ""  # negotiated by the first call
 
-    async def call(self, request: Callable[[EngineSession], _T]) -> _T:
+    async def call[T](self, request: Callable[[EngineSession], T]) -> T:
         """Return the result of `request`. Raises as `EngineSession.open`."""
         session = await asyncio.to_thread(EngineSession, self._dial, self._timeout_s)
 
-        def run() -> _T:
+        def run() -> T:
             with session.open(self._api_version):
                 self._api_version = session.api_version
                 return request(session)
@@ -199,14 +198,14 @@ class EngineClient:
 
     async def stream(
         self, request: Callable[[EngineSession], Iterable[bytes]]
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield the chunks that `request` returns, reading each only when it is asked for.
 
         Raises as `EngineSession.open`. The caller closes the generator.
         """
         session = await asyncio.to_thread(EngineSession, self._dial, self._timeout_s)
 
-        def read_chunks() -> Generator[bytes, None, None]:
+        def read_chunks() -> Generator[bytes]:
             with session.open(self._api_version):
                 yield from request(session)
 
@@ -219,7 +218,7 @@ class EngineClient:
             await _run_in_thread(session, chunks.close)
 
 
-async def _run_in_thread(session: EngineSession, function: Callable[[], _T]) -> _T:
+async def _run_in_thread[T](session: EngineSession, function: Callable[[], T]) -> T:
     """Run a blocking use of a session; when cancelled, interrupt it and wait for its thread."""
     result = asyncio.get_running_loop().run_in_executor(None, function)
     try:

@@ -49,7 +49,7 @@ class Prober:
             argv = (*(("unshare", "--net") if probe.is_isolated else ()), program, *probe.argv[1:])
             try:
                 failure = None if probe.output in self._run(*argv, text=stdin) else ""
-            except (DeadlineExceeded, OSError):  # an overloaded host: the next call retries
+            except DeadlineExceeded, OSError:  # an overloaded host: the next call retries
                 return None
             except DrayError as error:
                 failure = "" if probe.path else error.message.removeprefix(f"{' '.join(argv)}: ")

@@ -41,7 +41,7 @@ def find_engine_pid(root: Path = Path("/")) -> int | None:
     try:
         pid = int((root / "run/docker.pid").read_text())
         return pid if Path(f"/proc/{pid}/comm").read_text().strip() == "dockerd" else None
-    except (OSError, ValueError):  # no pid file, or the engine has exited
+    except OSError, ValueError:  # no pid file, or the engine has exited
         return None
 
 

@@ -71,7 +71,7 @@ class UpgradeJob:
         release = link.readlink().name if link.is_symlink() else ""
         try:
             report = from_bytes((self.directory / "report").read_bytes(), UpgradeReport)
-        except (OSError, InvalidRequest):  # a missing or damaged file counts as none
+        except OSError, InvalidRequest:  # a missing or damaged file counts as none
             report = UpgradeReport()
         return replace(report, release=release)
 
@@ -166,7 +166,7 @@ class UpgradeJob:
             content = json.loads((self.run_directory / "heartbeat").read_bytes())
             is_fresh = 0 <= time.monotonic() - content["at_s"] < HEARTBEAT_TTL_S
             return bool(is_fresh and content["pid"] == pid and content["is_ready"])
-        except (OSError, ValueError, LookupError, TypeError):  # no valid heartbeat yet
+        except OSError, ValueError, LookupError, TypeError:  # no valid heartbeat yet
             return False
 
     def _is_alive(self) -> bool:
@@ -178,7 +178,7 @@ class UpgradeJob:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
             return True
-        except (OSError, ValueError):  # the host has rebooted
+        except OSError, ValueError:  # the host has rebooted
             pass
         return False
 

@@ -16,7 +16,6 @@ from dray.bundle.running import find_bundled_program
 from dray.restic.failures import Failure
 from dray.restic.output import Output
 from dray.utils.priority import wrap_as_helper, wrap_with_parent_death_signal
-from dray.utils.timeouts import cleanup_timeout
 
 CONNECT_TIMEOUT_S: Final = 60.0  # without any activity, until restic has printed something
 STALL_TIMEOUT_S: Final = 300.0  # afterwards; a slow link needs minutes to drain its buffers
@@ -173,7 +172,7 @@ async def _stop(transport: asyncio.SubprocessTransport, child: _Child) -> None:
 
 async def _wait_for(event: asyncio.Event, timeout_s: float) -> bool:
     with contextlib.suppress(TimeoutError):
-        async with cleanup_timeout(timeout_s):
+        async with asyncio.timeout(timeout_s):
             await event.wait()
     return event.is_set()
 
@@ -189,7 +188,7 @@ def _read_usage(process_id: int) -> _Usage | None:
             cpu_ticks=int(status[11]) + int(status[12]),
             is_runnable=any(_read_status(thread)[0] == "R" for thread in threads),
         )
-    except (OSError, IndexError):  # the process, or one of its threads, has exited
+    except OSError, IndexError:  # the process, or one of its threads, has exited
         return None
 
 

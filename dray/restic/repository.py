@@ -26,7 +26,6 @@ from dray.restic.location import LocationKind
 from dray.restic.output import Output, Progress
 from dray.restic.runner import Call, Runner
 from dray.restic.snapshots import SNAPSHOT_ID_PATTERN, BackupSummary, Snapshot
-from dray.utils.timeouts import cleanup_timeout
 
 __all__ = ["BackupSummary", "Progress", "Repository", "RepositoryAccess", "Snapshot"]
 
@@ -235,7 +234,7 @@ class Repository:
     async def _discard_snapshot(self, run_tag: str) -> None:
         """Remove or hide an incomplete snapshot, if restic saved it before it was stopped."""
         try:
-            async with cleanup_timeout(_DISCARD_TIMEOUT_S):
+            async with asyncio.timeout(_DISCARD_TIMEOUT_S):
                 with contextlib.suppress(DrayError):  # it is hidden below instead
                     if snapshots := await self._read_snapshots(run_tag):
                         await self._runner.run_once(Call(("forget", snapshots[0].snapshot_id)))

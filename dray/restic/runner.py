@@ -15,7 +15,7 @@ import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final
 
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition
@@ -25,8 +25,6 @@ from dray.restic.failures import Failure, build_error, has_failure
 from dray.restic.location import parse_location, parse_sftp_server
 from dray.restic.output import Output, Progress
 from dray.restic.process import Command, find_program, run_command
-
-_T = TypeVar("_T")
 
 LOCK_RETRY_DELAYS_S: Final = (0.0, 5.0, 10.0, 15.0)
 _VERSION_MIN: Final = (0, 14)
@@ -186,7 +184,7 @@ class Runner:
         names = output.data.decode(errors="replace").splitlines()
         return [name for name in names if name not in {".", ".."}]
 
-    async def call_file_system(self, function: Callable[..., _T], *arguments: object) -> _T:
+    async def call_file_system[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Call a blocking function in a thread, with a timeout for hung network mounts."""
         try:
             async with asyncio.timeout(_FILE_SYSTEM_TIMEOUT_S):
@@ -253,5 +251,5 @@ def _is_process_id_reused(lock: dict[str, Any]) -> bool:
         if age_s > _STALE_LOCK_AGE_S or lock["hostname"] != socket.gethostname():
             return False
         return "restic" not in Path(f"/proc/{int(lock['pid'])}/comm").read_text(errors="replace")
-    except (OSError, KeyError, ValueError):  # in doubt, the lock stays
+    except OSError, KeyError, ValueError:  # in doubt, the lock stays
         return False

@@ -7,7 +7,7 @@ import datetime
 import math
 import re
 from collections.abc import Iterable
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from dray.errors import InvalidRequest
 from dray.restic.snapshots import SNAPSHOT_ID_PATTERN
@@ -25,9 +25,6 @@ class _Dated(Protocol):
 
     @property
     def unix_s(self) -> float: ...
-
-
-_Snapshot = TypeVar("_Snapshot", bound=_Dated)
 
 
 def parse_moment(text: str, now_unix_s: float) -> float | str:
@@ -62,7 +59,9 @@ def parse_moment(text: str, now_unix_s: float) -> float | str:
     )
 
 
-def select_snapshot(snapshots: Iterable[_Snapshot], moment: float | str) -> _Snapshot | None:
+def select_snapshot[Snapshot: _Dated](
+    snapshots: Iterable[Snapshot], moment: float | str
+) -> Snapshot | None:
     """Return the newest snapshot that is not after a time, or the one with an id prefix.
 
     Whole seconds are compared, so that a time copied from a listing selects its snapshot.

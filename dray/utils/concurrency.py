@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from dray.utils.timeouts import cancel_and_wait
 
-_T = TypeVar("_T")
-_U = TypeVar("_U")
 
-
-async def gather_or_cancel(coroutines: Iterable[Coroutine[Any, Any, _T]]) -> list[_T]:
+async def gather_or_cancel[T](coroutines: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Return all results; the first failure cancels the others."""
     tasks = [asyncio.create_task(work) for work in coroutines]
     try:
@@ -21,9 +18,9 @@ async def gather_or_cancel(coroutines: Iterable[Coroutine[Any, Any, _T]]) -> lis
         await cancel_and_wait(*tasks)
 
 
-async def run_both(
-    first: Coroutine[Any, Any, _T], second: Coroutine[Any, Any, _U]
-) -> tuple[_T, _U]:
+async def run_both[T, U](
+    first: Coroutine[Any, Any, T], second: Coroutine[Any, Any, U]
+) -> tuple[T, U]:
     """Return both results. If both fail, the first one's error is raised, as if run in turn."""
     task = asyncio.create_task(second)
     try:

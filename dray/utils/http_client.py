@@ -64,7 +64,7 @@ class HttpResponse:
         self._parser = parser
         self._transport = transport
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         """Yield the body as it arrives."""
         while isinstance(event := await read_event(self._parser, self._transport), h11.Data):
             yield bytes(event.data)
@@ -84,7 +84,7 @@ class HttpResponse:
 @asynccontextmanager
 async def connect(
     address: tuple[str, int] | str, tls: ssl.SSLContext | None = None
-) -> AsyncGenerator[Transport, None]:
+) -> AsyncGenerator[Transport]:
     """Connect to a host and port, or to the path of a Unix socket, for one request."""
     if isinstance(address, str):
         reader, writer = await asyncio.open_unix_connection(address, ssl=tls)

@@ -36,7 +36,7 @@ def download_json(
     """
     try:
         document = json.loads(_download(url, timeout_s, headers or {}, ca, form))
-    except (json.JSONDecodeError, UnicodeDecodeError, RecursionError):
+    except json.JSONDecodeError, UnicodeDecodeError, RecursionError:
         document = None
     except (OSError, ValueError, HTTPException) as error:
         reason = getattr(error, "reason", None) or error
@@ -61,7 +61,7 @@ def fetch_redirect(url: str, *, timeout_s: float, ca: bytes = b"") -> str:
 
 def _build_opener(headers: Mapping[str, str], ca: bytes) -> request.OpenerDirector:
     tls = ssl.create_default_context(cadata=ca.decode("ascii", "ignore") or None)
-    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13's default refuses many private CAs
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python's default refuses many private CAs
     opener = request.OpenerDirector()  # `build_opener` would add redirects and `file:`
     opener.addheaders = [("User-Agent", f"dray/{__version__}"), *headers.items()]
     for handler in (

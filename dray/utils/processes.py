@@ -15,7 +15,6 @@ from typing import Final, Self, Unpack
 
 from dray.utils.priority import wrap_as_helper
 from dray.utils.programs import DEVNULL, ERROR_BYTES_MAX, PIPE, Options, ProgramResult, Stream
-from dray.utils.timeouts import cleanup_timeout
 
 _READ_BYTES: Final = 65_536
 INTERRUPT_GRACE_S: Final = 1.0  # for an interrupted command to remove partial output
@@ -51,7 +50,7 @@ async def stop_process(
         with contextlib.suppress(ProcessLookupError):
             process.send_signal(stop_signal)
         with contextlib.suppress(TimeoutError):
-            async with cleanup_timeout(grace_s):
+            async with asyncio.timeout(grace_s):
                 await process.wait()
             return True
     with contextlib.suppress(ProcessLookupError):
@@ -80,9 +79,7 @@ async def run_process(
     )
     try:
         process = await asyncio.shield(starting)  # asyncio kills one whose start is cancelled
-        async with cleanup_timeout(timeout_s):
-            if process.stdin is not None and not stdin:
-                process.stdin.close()  # `communicate` leaves it open before Python 3.12
+        async with asyncio.timeout(timeout_s):
             output, errors = await process.communicate(stdin or None)
         return ProgramResult.from_bytes(await process.wait(), output, errors)
     finally:

@@ -10,7 +10,7 @@ Consecutive snapshots are compared often, so each records the recently written k
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 __all__ = ["ShardedMap", "ShardedMapView", "changed_keys"]
 
@@ -18,8 +18,6 @@ _SHARD_COUNT: Final = 1_024
 _WRITTEN_KEYS_MAX: Final = 100_000  # tracked keys; older views are compared shard by shard
 # A small cluster writes few keys between views, and each new view goes through all tracked ones.
 _TRACKED_VIEWS_MAX: Final = 512
-_V = TypeVar("_V")
-_K = TypeVar("_K", bound=Hashable)
 
 
 def _stable_hash(key: Any) -> int:
@@ -27,18 +25,18 @@ def _stable_hash(key: Any) -> int:
     return ord(key[0]) * 32 + ord(key[1])
 
 
-class ShardedMapView(Mapping[_K, _V]):
+class ShardedMapView[K: Hashable, V](Mapping[K, V]):
     """An immutable snapshot of a `ShardedMap`."""
 
     __slots__ = ("_hash_key", "_shards", "_source_map", "_view_sequence", "_written_key_history")
 
     def __init__(
         self,
-        parts: tuple[dict[_K, _V], ...],
-        number_of: Callable[[_K], int],
+        parts: tuple[dict[K, V], ...],
+        number_of: Callable[[K], int],
         owner: object,
         number: int,
-        written: tuple[frozenset[_K], ...],
+        written: tuple[frozenset[K], ...],
     ) -> None:
         """Keep the shards, which are no longer written.
 
@@ -55,7 +53,7 @@ class ShardedMapView(Mapping[_K, _V]):
         self._view_sequence = number
         self._written_key_history = written
 
-    def written_since(self, before: ShardedMapView[_K, _V]) -> set[_K] | None:
+    def written_since(self, before: ShardedMapView[K, V]) -> set[K] | None:
         """Return the keys written since an earlier view, or None if they are no longer tracked."""
         needed = self._view_sequence - before._view_sequence
         if self._source_map is not before._source_map or not 0 <= needed <= len(
@@ -66,14 +64,14 @@ class ShardedMapView(Mapping[_K, _V]):
         return {key for keys in recent for key in keys}
 
     @property
-    def parts(self) -> tuple[dict[_K, _V], ...]:
+    def parts(self) -> tuple[dict[K, V], ...]:
         """The parts, only to be read."""
         return self._shards
 
-    def __getitem__(self, key: _K) -> _V:
+    def __getitem__(self, key: K) -> V:
         return self._shards[self._hash_key(key) % len(self._shards)][key]
 
-    def __iter__(self) -> Iterator[_K]:
+    def __iter__(self) -> Iterator[K]:
         for part in self._shards:
             yield from part
 
@@ -81,7 +79,7 @@ class ShardedMapView(Mapping[_K, _V]):
         return sum(map(len, self._shards))
 
 
-def changed_keys(before: Mapping[_K, _V], after: Mapping[_K, _V]) -> list[_K]:
+def changed_keys[K: Hashable, V](before: Mapping[K, V], after: Mapping[K, V]) -> list[K]:
     """Return the keys whose values are not the same object.
 
     Of two views of one `ShardedMap` only the parts that were written in between are compared.
@@ -100,14 +98,14 @@ def changed_keys(before: Mapping[_K, _V], after: Mapping[_K, _V]) -> list[_K]:
     return changed + [key for key in before if key not in after]
 
 
-class ShardedMap(Generic[_K, _V]):
+class ShardedMap[K: Hashable, V]:
     """A map that is written by one thread, with views for others. Its order is not defined."""
 
     def __init__(
         self,
         *,
         parts: int = _SHARD_COUNT,
-        number_of: Callable[[_K], int] = _stable_hash,
+        number_of: Callable[[K], int] = _stable_hash,
         written_keys_max: int = _WRITTEN_KEYS_MAX,
     ) -> None:
         """Start empty.
@@ -119,37 +117,37 @@ class ShardedMap(Generic[_K, _V]):
         """
         self._hash_key = number_of
         self._written_keys_max = written_keys_max
-        self._shards: list[dict[_K, _V]] = [{} for _ in range(parts)]
+        self._shards: list[dict[K, V]] = [{} for _ in range(parts)]
         self._is_shard_shared = [False] * parts
-        self._cached_view: ShardedMapView[_K, _V] | None = None
+        self._cached_view: ShardedMapView[K, V] | None = None
         self._view_sequence = 0
-        self._keys_written_since_view: set[_K] = set()
-        self._written_key_history: tuple[frozenset[_K], ...] = ()
+        self._keys_written_since_view: set[K] = set()
+        self._written_key_history: tuple[frozenset[K], ...] = ()
 
     def __len__(self) -> int:
         return sum(map(len, self._shards))
 
-    def __iter__(self) -> Iterator[_K]:
+    def __iter__(self) -> Iterator[K]:
         for part in self._shards:
             yield from part
 
-    def get(self, key: _K) -> _V | None:
+    def get(self, key: K) -> V | None:
         """Return a value, or None."""
         return self._shards[self._hash_key(key) % len(self._shards)].get(key)
 
-    def put(self, key: _K, value: _V) -> None:
+    def put(self, key: K, value: V) -> None:
         """Set a value."""
         self._writable_shard(self._hash_key(key) % len(self._shards))[key] = value
         self._track_written_key(key)
 
-    def drop(self, key: _K) -> None:
+    def drop(self, key: K) -> None:
         """Remove a key; one that is not there is fine."""
         number = self._hash_key(key) % len(self._shards)
         if key in self._shards[number]:
             del self._writable_shard(number)[key]
             self._track_written_key(key)
 
-    def view(self) -> ShardedMapView[_K, _V]:
+    def view(self) -> ShardedMapView[K, V]:
         """Return the map as it is now; later changes do not show in it."""
         if self._cached_view is None:
             self._record_written_keys()
@@ -163,10 +161,10 @@ class ShardedMap(Generic[_K, _V]):
             self._is_shard_shared = [True] * len(self._shards)
         return self._cached_view
 
-    def copy(self) -> ShardedMap[_K, _V]:
+    def copy(self) -> ShardedMap[K, V]:
         """Return another map with the same entries; parts are copied once one of both writes."""
         parts = self.view().parts
-        clone: ShardedMap[_K, _V] = ShardedMap(
+        clone: ShardedMap[K, V] = ShardedMap(
             parts=0, number_of=self._hash_key, written_keys_max=self._written_keys_max
         )
         clone._shards, clone._is_shard_shared = list(parts), [True] * len(parts)
@@ -177,7 +175,7 @@ class ShardedMap(Generic[_K, _V]):
         self._view_sequence += 1
         if not self._written_keys_max:
             return
-        kept: list[frozenset[_K]] = []
+        kept: list[frozenset[K]] = []
         size = 0
         for keys in (
             frozenset(self._keys_written_since_view),
@@ -190,12 +188,12 @@ class ShardedMap(Generic[_K, _V]):
         self._written_key_history = tuple(reversed(kept))
         self._keys_written_since_view = set()
 
-    def _track_written_key(self, key: _K) -> None:
+    def _track_written_key(self, key: K) -> None:
         """Note that a key was written, up to the number that is remembered."""
         if len(self._keys_written_since_view) <= self._written_keys_max:
             self._keys_written_since_view.add(key)
 
-    def _writable_shard(self, number: int) -> dict[_K, _V]:
+    def _writable_shard(self, number: int) -> dict[K, V]:
         """Return a shard for writing, copying it first if a view shares it."""
         self._cached_view = None
         if self._is_shard_shared[number]:

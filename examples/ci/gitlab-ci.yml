@@ -1,7 +1,7 @@
 # Save as .gitlab-ci.yml. This command prints the audience and the key, neither of which is secret:
 #   dray deploy-key add ci --gitlab acme/shop --branch main
 deploy:
-  image: python:3.13
+  image: python:3.15
   rules:
     - if: $CI_COMMIT_BRANCH == "main"
   resource_group: production

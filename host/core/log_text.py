@@ -16,7 +16,7 @@ def render_log(log: str) -> str:
 def _render_line(line: str) -> str:
     try:
         record = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return line
     if not isinstance(record, dict) or not (message := record.pop("event", record.pop("msg", ""))):
         return line

@@ -187,7 +187,7 @@ class _AddressChange:
         members = EtcdMembershipClient(hosts, tls, limits=limits)
         try:
             await members.list()
-        except (Unavailable, DeadlineExceeded):  # that is how a lack of quorum shows
+        except Unavailable, DeadlineExceeded:  # that is how a lack of quorum shows
             return False
         finally:
             await members.close()
@@ -259,7 +259,7 @@ async def _is_listening(urls: Sequence[str]) -> bool:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 _, writer = await asyncio.open_connection(address.host, address.port)
-        except (OSError, TimeoutError, DrayError):  # try the next URL
+        except OSError, TimeoutError, DrayError:  # try the next URL
             continue
         writer.close()
         return True

@@ -150,7 +150,7 @@ def _read_certificate(layout: HostLayout) -> bytes:
     try:
         chain = layout.etcd_tls_files.cert.read_bytes()
         x509.load_pem_x509_certificates(chain)
-    except (OSError, ValueError):  # a missing or damaged file counts as none
+    except OSError, ValueError:  # a missing or damaged file counts as none
         return b""
     return chain
 
@@ -159,7 +159,7 @@ def _read_private_key(layout: HostLayout) -> PrivateKey | None:
     """Return the key that the host's etcd has; None: it has none that can be read."""
     try:
         key = serialization.load_pem_private_key(layout.etcd_tls_files.key.read_bytes(), None)
-    except (OSError, ValueError, TypeError):  # a missing or damaged file counts as none
+    except OSError, ValueError, TypeError:  # a missing or damaged file counts as none
         return None
     return key if isinstance(key, PrivateKey) else None
 
@@ -173,7 +173,7 @@ def _list_global_ip_addresses() -> list[str]:
     command = ("ip", "-j", "address", "show", "scope", "global")
     try:
         links = json.loads(run_program(command, timeout_s=IP_COMMAND_TIMEOUT_S, check=True).output)
-    except (OSError, ValueError):  # without `ip`, no further addresses are known
+    except OSError, ValueError:  # without `ip`, no further addresses are known
         return []
     addresses = [
         info["local"] for link in links for info in link.get("addr_info", ()) if "local" in info

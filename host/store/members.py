@@ -10,7 +10,7 @@ import itertools
 import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from dray.addresses import parse_service_urls
 from dray.host.layout import HostLayout
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
 JOIN_TIMEOUT_S = 60.0
 PROMOTE_TIMEOUT_S = 300.0  # up to 2 GiB must be replicated first
-
-_T = TypeVar("_T")
 
 
 def has_etcd_data(layout: HostLayout) -> bool:
@@ -163,14 +161,14 @@ def update_member_peer_url(urls: str, tls: Tls, name: str, address: str) -> bool
     )
 
 
-def _call_members_api(
-    urls: str, tls: Tls, call: Callable[[EtcdMembershipClient], Awaitable[_T]]
-) -> _T:
+def _call_members_api[T](
+    urls: str, tls: Tls, call: Callable[[EtcdMembershipClient], Awaitable[T]]
+) -> T:
     from dray.scheduler.store.etcd.members import EtcdMembershipClient
 
     addresses = [url.address for url in parse_service_urls(urls)]
 
-    async def act() -> _T:
+    async def act() -> T:
         members = EtcdMembershipClient(addresses, tls)
         try:
             return await call(members)

@@ -92,7 +92,7 @@ def read_member_name_and_address(layout: HostLayout) -> tuple[str, str]:
         options = yaml.safe_load(layout.etcd_settings_file.read_bytes())
         url = parse_service_url(options["initial-advertise-peer-urls"])
         return str(options["name"]), url.address.host
-    except (OSError, yaml.YAMLError, KeyError, TypeError, AttributeError, InvalidRequest):
+    except OSError, yaml.YAMLError, KeyError, TypeError, AttributeError, InvalidRequest:
         # This host has no managed etcd, or its settings are damaged.
         return "", ""
 

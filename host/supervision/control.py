@@ -53,7 +53,7 @@ async def serve_control_requests(
             try:
                 async with asyncio.timeout(REQUEST_TIMEOUT_S):
                     request = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
-            except (ConnectionError, TimeoutError):  # the client has gone
+            except ConnectionError, TimeoutError:  # the client has gone
                 continue
             response = await handle_request(request.decode(errors="replace"))
             with contextlib.suppress(ConnectionError):  # the client has stopped waiting
@@ -73,13 +73,13 @@ async def send_control_request(path: Path, request_text: str) -> str | None:
         connection.setblocking(False)
         try:
             await loop.sock_connect(connection, str(path))
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return None
         try:
             await loop.sock_sendall(connection, request_text.encode())
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 response = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             response = b""
     if not response.startswith(_RESPONSE_PREFIX):
         raise Unavailable(f"`dray daemon` did not respond to {request_text!r}")

@@ -153,6 +153,6 @@ def _total_busy_time_s(process_ids: tuple[int, ...]) -> float:
 def _read_thread_busy_time_s(file: Path) -> float:
     try:
         ran_ns, kept_waiting_ns, _ = file.read_text().split()
-    except (OSError, ValueError):  # the thread has exited
+    except OSError, ValueError:  # the thread has exited
         return 0.0
     return (int(ran_ns) + int(kept_waiting_ns)) / _NANOSECONDS_PER_S

@@ -53,7 +53,7 @@ class LocalEtcd:
                 await asyncio.wait_for(store.get("health"), REQUEST_TIMEOUT_S)
             finally:
                 await store.close()
-        except (DrayError, TimeoutError):  # any failure counts as unhealthy
+        except DrayError, TimeoutError:  # any failure counts as unhealthy
             return False
         return True
 
@@ -68,7 +68,7 @@ class LocalEtcd:
             ):
                 response = await send_request(transport, "GET", "/version", headers)
                 return str(json.loads(await response.read(_RESPONSE_BYTES_MAX))[field])
-        except (OSError, HttpError, ValueError, LookupError, TypeError):
+        except OSError, HttpError, ValueError, LookupError, TypeError:
             # The version is then unknown.
             return ""
 

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.daemon.log import Logger
@@ -55,7 +55,6 @@ ENGINE_RETRY_INTERVAL_S: Final = 0.5
 INSPECT_TIMEOUT_S: Final = 10.0
 HEALTH_RECHECK_INTERVAL_S: Final = 1.0  # while a backup's pause explains failed checks
 _ADOPTION_BACKOFF: Final = Backoff(first_s=0.2, max_s=5.0)
-_T = TypeVar("_T")
 
 
 class TaskOwner(Protocol):
@@ -205,7 +204,7 @@ class ContainerTracker:
         if self._agent.assigned is None or not self._agent.is_assigned(state.task_id):
             self._tasks.orphan_ids |= {state.task_id}
 
-    async def _call_with_retry(self, call: Callable[[ClusterId], Awaitable[_T]]) -> _T:
+    async def _call_with_retry[T](self, call: Callable[[ClusterId], Awaitable[T]]) -> T:
         """Call the engine, retrying with backoff while it is unreachable."""
         assert self._agent.cluster_id is not None
         delay_s = _ADOPTION_BACKOFF.first_s
@@ -227,7 +226,7 @@ class ContainerTracker:
                     async for event in events:
                         await self._handle_engine_event(event)
                 return  # the runtime was closed
-            except (Unavailable, DeadlineExceeded):
+            except Unavailable, DeadlineExceeded:
                 # The engine is down, which the node reports separately.
                 await self._clock.sleep(ENGINE_RETRY_INTERVAL_S)
 
@@ -251,7 +250,7 @@ class ContainerTracker:
                 container = await self._inspect_briefly(event.container_id)
                 is_paused = container is not None and container.state is ContainerState.PAUSED
                 self._tasks.set_paused(event.container_id, is_paused=is_paused)
-        except (Unavailable, DeadlineExceeded):
+        except Unavailable, DeadlineExceeded:
             return  # RECONNECTED follows, or the periodic resync catches up
 
     async def _inspect_briefly(self, container_id: str) -> Container | None:

@@ -214,13 +214,10 @@ async def stop_and_remove_containers(
 
     await remove_leftover_containers(runtime, cluster_id)
     containers = await runtime.list_containers(cluster_id)
-    failure: Exception | None = None
     try:
         await stop_without_agent(runtime, SystemClock(), containers, entry_of)
     except* DrayError as group:
-        failure = group.exceptions[0]
-    if failure is not None:
-        raise failure  # Python 3.11.2 wraps an error raised inside `except*` in a new group
+        raise group.exceptions[0] from None
     journals = JournalKeeper(runtime, disk.path / JOURNALS_DIRECTORY, get_logger("journals"))
     await asyncio.to_thread(journals.load)
     for container in containers:

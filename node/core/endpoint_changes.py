@@ -8,7 +8,7 @@ slot, because the tasks of a slot compete for its traffic (`usable_endpoints.py`
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, KeysView, Mapping
-from typing import Generic, TypeAlias, TypeVar
+from typing import TypeAlias
 
 from dray.model import Endpoint, EndpointView, NodeEndpoints
 from dray.names import NodeId, TaskId
@@ -19,9 +19,6 @@ EndpointChanges: TypeAlias = Mapping[EndpointKey, EndpointView | None]
 """New and changed endpoints; None: removed."""
 Slot: TypeAlias = tuple[EndpointView, ...]
 """The endpoints of one slot, in order."""
-
-_Context = TypeVar("_Context")
-_Item = TypeVar("_Item", bound=Hashable)
 
 
 def diff_endpoints(
@@ -90,7 +87,7 @@ class EndpointSlots:
         return tuple(view for number in sorted(self._slots) for view in self._slots[number])
 
 
-class DerivedSet(Generic[_Context, _Item]):
+class DerivedSet[Context, Item: Hashable]:
     """The union of `derive(slot, context)` over all slots, kept by counting references.
 
     `derive` must be pure. Only a new context makes it visit the slots that did not change.
@@ -98,20 +95,20 @@ class DerivedSet(Generic[_Context, _Item]):
 
     __slots__ = ("_context", "_counts", "_derive")
 
-    def __init__(self, derive: Callable[[Slot, _Context], Iterable[_Item]]) -> None:
+    def __init__(self, derive: Callable[[Slot, Context], Iterable[Item]]) -> None:
         self._derive = derive
-        self._context: tuple[_Context] | None = None
-        self._counts: dict[_Item, int] = {}
+        self._context: tuple[Context] | None = None
+        self._counts: dict[Item, int] = {}
 
     @property
-    def items(self) -> KeysView[_Item]:
+    def items(self) -> KeysView[Item]:
         """The present items."""
         return self._counts.keys()
 
-    def follow(self, slots: EndpointSlots, context: _Context) -> tuple[list[_Item], list[_Item]]:
+    def follow(self, slots: EndpointSlots, context: Context) -> tuple[list[Item], list[Item]]:
         """Follow the last change of the slots; return the items that went, and those that came."""
         counts, changed = self._counts, slots.changed
-        steps: dict[_Item, int] = {}
+        steps: dict[Item, int] = {}
         if self._context != (context,):
             self._context = (context,)
             steps = {item: -count for item, count in counts.items()}

@@ -59,7 +59,7 @@ async def shut_down(
         await asyncio.gather(node.session.drain_and_leave(drain_s), withdraw(drain_s))
         await node.gossip.leave()
     if (stop := await detect_host_shutdown()) is not None:
-        # In a task that is not being cancelled, or Python 3.11.2 would raise no timeouts.
+        # In a new task, because this one is being cancelled.
         await asyncio.create_task(_stop_containers(node, stop, withdraw), name="host shutdown")
     elif node.session.connection is not None:
         await asyncio.create_task(node.agent.singletons.renew_before_exit(), name="leases")

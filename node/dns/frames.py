@@ -74,7 +74,7 @@ async def read_frame(reader: asyncio.StreamReader) -> tuple[Any, ...] | None:
     try:
         (size,) = _LENGTH_PREFIX.unpack(await reader.readexactly(_LENGTH_PREFIX.size))
         data = await reader.readexactly(size)
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         return None
     message: tuple[Any, ...] = pickle.loads(data)  # noqa: S301 - from our own other process
     return message

@@ -151,7 +151,7 @@ def find_previous_server(path: Path) -> PreviousServer | None:
         with short_socket_path(path) as short:
             connection.connect(short)
         predecessor = _receive_handover(connection)
-    except (TimeoutError, ValueError):
+    except TimeoutError, ValueError:
         kill_peer(connection)
     except OSError:
         pass  # no server listens there
@@ -183,7 +183,7 @@ def _receive_handover(connection: socket.socket) -> PreviousServer | None:
             summary: dict[str, Any] = json.loads(file.readline(HANDOVER_SUMMARY_BYTES_MAX))
         count = summary["udp"]
         services = frozenset(ServiceKey(*pair) for pair in summary["services"])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         for sock in sockets:
             sock.close()
         raise

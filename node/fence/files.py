@@ -105,7 +105,7 @@ def read_state(data_dir: Path) -> DurableState | None:
         fields = json.loads(data)
         assignment = decode_assignment(fields["assignment"])
         return DurableState(assignment, dict(fields["enforced"]), frozenset(fields["revoked"]))
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return None
 
 

@@ -73,7 +73,7 @@ class Guard:
                 )
                 for entry in content["tasks"]
             )
-        except (ValueError, LookupError, TypeError):  # cut short by a power failure
+        except ValueError, LookupError, TypeError:  # cut short by a power failure
             return ()
 
     def write(self, tasks: Iterable[GuardedTask]) -> None:

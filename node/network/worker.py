@@ -5,11 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from dray.errors import Unavailable
-
-_T = TypeVar("_T")
 
 
 class SerialThreadWorker:
@@ -20,7 +17,7 @@ class SerialThreadWorker:
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
         self._is_closed = False
 
-    async def run(self, function: Callable[..., _T], *arguments: object) -> _T:
+    async def run[T](self, function: Callable[..., T], *arguments: object) -> T:
         """Call a function outside the event loop.
 
         Raises:

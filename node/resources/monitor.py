@@ -252,7 +252,7 @@ class HostMonitor:
                 container = await self._runtime.inspect(
                     container_id, seen_within_s=INSPECT_CACHE_TTL_S
                 )
-        except (Unavailable, DeadlineExceeded, TimeoutError):  # the next sample tries again
+        except Unavailable, DeadlineExceeded, TimeoutError:  # the next sample tries again
             return None
         if container is None or not container.pid:
             return None

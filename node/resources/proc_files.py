@@ -94,7 +94,7 @@ def find_containerd_root(config: Path = _CONTAINERD_CONFIG) -> str:
     """Return the data directory of the host's containerd: configured, or the default."""
     try:
         root = tomllib.loads(config.read_text(encoding="utf-8")).get("root")
-    except (OSError, ValueError):  # the file is optional
+    except OSError, ValueError:  # the file is optional
         root = None
     return root if isinstance(root, str) and root else _CONTAINERD_DIRECTORY
 
@@ -197,7 +197,7 @@ def read_task_counters(group: CgroupFiles, at_s: float) -> TaskReading | None:
         memory = int(_read_bytes(group.memory))
         stat = _read_bytes(group.memory_stat)
         cpu_ns = _parse_counter(cpu, b"usage_usec") * 1000 if group.is_v2 else int(cpu)
-    except (OSError, ValueError):  # the container has exited
+    except OSError, ValueError:  # the container has exited
         return None
     unused = _parse_counter(stat, b"inactive_file" if group.is_v2 else b"total_inactive_file")
     working_set_bytes = max(0, memory - unused)
@@ -245,7 +245,7 @@ def read_container_counters(group: CgroupFiles) -> ContainerCounters | None:
         memory = int(_read_bytes(group.memory))
         stat = _read_bytes(group.memory_stat)
         cpu_s = _parse_counter(cpu, b"usage_usec") / 1e6 if group.is_v2 else int(cpu) / 1e9
-    except (OSError, ValueError):  # the container has exited
+    except OSError, ValueError:  # the container has exited
         return None
     if group.is_v2:
         user_s, system_s = (

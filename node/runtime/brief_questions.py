@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.node.runtime.interface import Runtime
@@ -12,10 +12,9 @@ from dray.node.runtime.interface import Runtime
 BRIEF_TIMEOUT_S: Final = 2.0
 SILENT_TIMEOUT_S: Final = 0.1  # a round of replication asks about ten questions
 SILENCE_S: Final = 30.0  # for this long after a question has timed out, the shorter timeout applies
-_T = TypeVar("_T")
 
 
-async def ask_briefly(runtime: Runtime, question: Awaitable[_T]) -> _T:
+async def ask_briefly[T](runtime: Runtime, question: Awaitable[T]) -> T:
     """Return the engine's answer, for a caller that can also do without it.
 
     Raises:

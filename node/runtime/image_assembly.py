@@ -11,10 +11,10 @@ new manifest without tags comes last. An archive that is refused or cut short lo
 from __future__ import annotations
 
 import asyncio
-import sys
 import uuid
 import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from compression import zstd
 from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import dataclass
 from hashlib import sha256
@@ -31,12 +31,6 @@ from dray.image_archive import (
 )
 from dray.images import abbreviate_digests
 from dray.node.runtime.interface import LocalLayers
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
-
 
 DECOMPRESSED_CHUNK_BYTES: Final = 1_048_576
 _GZIP_MAGIC: Final = b"\x1f\x8b\x08"
@@ -72,7 +66,7 @@ class ImageAssembler:
         self._bases = bases
         self._save_image = save_image
 
-    async def assemble(self, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+    async def assemble(self, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
         """Yield the archive for the engine.
 
         Raises:
@@ -112,7 +106,7 @@ class ImageAssembler:
 
 async def _copy_base(
     save_image: _ImageSaver, base: LocalLayers, layer_files: list[_CopiedFile]
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the files of a local image, and replace `layer_files` with those of its layers."""
     files: dict[str, _CopiedFile] = {}
     try:
@@ -131,7 +125,7 @@ async def _copy_base(
 
 async def _copy_files(
     reader: ArchiveReader, files: dict[str, _CopiedFile]
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield an archive's files under new names, and add them to `files` by their old ones."""
     while file := await reader.next_file():
         # Unique, since containerd would resume an interrupted write of the same name.
@@ -163,7 +157,7 @@ class _LayerDigest:
         elif not self._is_corrupt:
             try:
                 await self._decompress(data)
-            except (zlib.error, zstd.ZstdError):
+            except zlib.error, zstd.ZstdError:
                 self._is_corrupt = True
 
     async def _decompress(self, data: bytes) -> None:

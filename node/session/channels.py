@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc
 
@@ -17,9 +17,6 @@ from dray.tls import Tls, client_channel
 
 CHECK_TIMEOUT_S: Final = 4.0  # the leader waits up to 3 s for the other host
 RENEWAL_TIMEOUT_S: Final = 3.0  # longer than the leader takes to confirm that it leads
-
-
-_Response = TypeVar("_Response")
 
 
 @contextlib.asynccontextmanager
@@ -34,10 +31,10 @@ async def open_stub(
         await channel.close(0.0)
 
 
-async def _ask_all(
+async def _ask_all[Response](
     addresses: Iterable[HostPort],
-    ask: Callable[[HostPort], Coroutine[None, None, _Response | None]],
-) -> _Response | None:
+    ask: Callable[[HostPort], Coroutine[None, None, Response | None]],
+) -> Response | None:
     """Ask all schedulers at once; return the first response that is not None."""
     calls = [asyncio.create_task(ask(address)) for address in addresses]
     try:

@@ -62,7 +62,7 @@ class PeerImages:
 
     async def _call_leader(
         self, task_id: TaskId, held_chains: Sequence[str]
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield the leader's response, on a connection that delays no assignment."""
         session = self._get_session()
         address, identity = session.get_connection().address, session.identity

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import grpc
 
@@ -43,7 +43,6 @@ _FIELD_BY_MESSAGE_NAME: Final = {
     if field.message_type is not None
 }
 
-_Item = TypeVar("_Item")
 RelayInput: TypeAlias = node_pb2.RelayResponse
 
 
@@ -333,8 +332,8 @@ class Relay:
         finally:
             await cancel_and_wait(working)
 
-    async def stream(
-        self, items: AsyncGenerator[_Item, None], send: Callable[[_Item], Awaitable[None]]
+    async def stream[Item](
+        self, items: AsyncGenerator[Item], send: Callable[[Item], Awaitable[None]]
     ) -> None:
         """Send each item, until there are no more or the user's side ends the call."""
 

@@ -264,7 +264,7 @@ class StatusReporter:
             projects = tuple(assigned.projects.values()) if assigned else ()
             try:
                 volumes = await adopter.adopt_and_list(cluster_id, projects)
-            except (Unavailable, DeadlineExceeded):  # the engine is down; the last list stays valid
+            except Unavailable, DeadlineExceeded:  # the engine is down; the last list stays valid
                 volumes = None
             listed = listed if volumes is None else tuple(map(_to_node_volume, volumes))
             if listed is not None:

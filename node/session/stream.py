@@ -14,7 +14,7 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc
 
@@ -80,7 +80,6 @@ from dray.node.system.signals import cancel_and_discard
 from dray.retry import Backoff
 from dray.tls import Tls, client_channel
 from dray.utils.grpc_text import describe_grpc_failure
-from dray.utils.timeouts import cleanup_timeout
 from dray.views import EntryConfig
 
 MIN_SCHEDULER_VERSION: Final = "0.0.1"  # oldest version of dray that this node can work with
@@ -99,8 +98,6 @@ REDIRECTS_MAX: Final = 2  # consecutive redirects that are followed without a de
 REMOVED_RETRY_DELAY_S: Final = 2.0  # before a node that was refused as removed retries
 REFUSED_RETRY_DELAY_S: Final = 15.0
 RECONNECT_BACKOFF: Final = Backoff(first_s=0.25, max_s=5.0)
-
-_Value = TypeVar("_Value")
 
 
 async def _ignore(_: object) -> None:
@@ -524,7 +521,7 @@ class Session:
             message = (
                 None if response is grpc.aio.EOF else LEADER_TO_NODE_CONVERTER.from_proto(response)
             )
-        except (grpc.aio.AioRpcError, TimeoutError, DrayError):  # any failure counts as no response
+        except grpc.aio.AioRpcError, TimeoutError, DrayError:  # any failure counts as no response
             return None
         finally:
             await channel.close(0.0)
@@ -599,8 +596,8 @@ class Session:
             await self._write_to_disk(self.config is None, self._parts.disk.write_config, config)
             self.config = config
 
-    async def _write_to_disk(
-        self, is_needed: bool, write: Callable[[_Value], None], value: _Value
+    async def _write_to_disk[Value](
+        self, is_needed: bool, write: Callable[[Value], None], value: Value
     ) -> None:
         """Write a value to disk; a failure is an error only if it `is_needed`, for joining.
 
@@ -676,7 +673,7 @@ class Session:
             return
         # The daemon stops even if the leader is unreachable.
         with contextlib.suppress(TimeoutError, DrayError, grpc.aio.AioRpcError):
-            async with cleanup_timeout(GOODBYE_TIMEOUT_S):
+            async with asyncio.timeout(GOODBYE_TIMEOUT_S):
                 await self._send(Goodbye(self._goodbye_kind))
                 await self._read_until_eof()
 

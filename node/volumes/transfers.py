@@ -131,7 +131,7 @@ class VolumeTransfers:
                 return False
         return True
 
-    async def read(self, target: VolumeTarget, *, is_manifest: bool) -> AsyncGenerator[bytes, None]:
+    async def read(self, target: VolumeTarget, *, is_manifest: bool) -> AsyncGenerator[bytes]:
         """Yield a volume's exact archive, or its manifest.
 
         A manifest's header comes before any error: it tells the caller that this node knows them.
@@ -380,7 +380,7 @@ async def copy_directory(source: str, target: str) -> None:
     """
     location = _VolumeLocation(source)
 
-    async def read_archive() -> AsyncGenerator[bytes, None]:
+    async def read_archive() -> AsyncGenerator[bytes]:
         async with _run_worker("archive", location) as reader:
             while piece := await reader.stdout.read(CHUNK_BYTES):
                 yield piece

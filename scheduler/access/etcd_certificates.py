@@ -159,7 +159,7 @@ class EtcdCertificateSync:
                 self._tls_files.ca.with_suffix(".key").read_bytes(),
             )
             return CertificateAuthority.from_pem(pem, key)
-        except (FileNotFoundError, InvalidRequest):
+        except FileNotFoundError, InvalidRequest:
             return None
 
 

@@ -53,7 +53,7 @@ class StreamEndpoint(Endpoint):
                 await _stop_upload(context)
             await abort_call(context, error)
 
-    async def _write_all(self, responses: AsyncGenerator[Any, None], context: Any) -> None:
+    async def _write_all(self, responses: AsyncGenerator[Any], context: Any) -> None:
         is_first = True
         async with contextlib.aclosing(responses):
             async for response in responses:
@@ -62,9 +62,7 @@ class StreamEndpoint(Endpoint):
                     is_first = False
                 await context.write(await self._filter(response, context))
 
-    async def _stream(
-        self, request: Any, context: Any, rechecks: Rechecks
-    ) -> AsyncGenerator[Any, None]:
+    async def _stream(self, request: Any, context: Any, rechecks: Rechecks) -> AsyncGenerator[Any]:
         """Yield the responses to one request, from the leader or from here."""
         rpc, peers = self._rpc, self._app.peers
         try:
@@ -114,7 +112,7 @@ class StreamEndpoint(Endpoint):
 
     async def _exchange(
         self, requests: AsyncIterator[Any], context: Any, rechecks: Rechecks
-    ) -> AsyncGenerator[Any, None]:
+    ) -> AsyncGenerator[Any]:
         """Yield the responses to a stream of requests, from the leader or from here."""
         rpc, peers = self._rpc, self._app.peers
         try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from dray.scheduler.commands.preview import DryRunPlanner
 from dray.scheduler.commands.writer import Writer
@@ -23,7 +23,6 @@ from dray.views import EtcdStatus, ResponseHeader
 
 Loops: TypeAlias = Mapping[str, Callable[[], Awaitable[None]]]
 """By name. Each runs until it is cancelled, and is restarted if it fails."""
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,11 +60,11 @@ class Application:
         self.paginator = Paginator(environment.scheduler_id, self.states, environment.clock)
         self._parts: dict[object, Any] = {}
 
-    def get(self, part: Callable[[Application], _T]) -> _T:
+    def get[T](self, part: Callable[[Application], T]) -> T:
         """Return this scheduler's only instance of a feature's class."""
         if part not in self._parts:
             self._parts[part] = part(self)
-        instance: _T = self._parts[part]
+        instance: T = self._parts[part]
         return instance
 
 

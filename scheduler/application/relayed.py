@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
-from typing import Any, TypeVar
+from typing import Any
 
 from dray.access.identity import parse_user_name
 from dray.cluster.node_messages import OpenRelay
@@ -19,8 +19,6 @@ from dray.scheduler.state.core.lookup import find_node
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import ResponseHeader, User
 
-_V = TypeVar("_V")
-
 
 class RelayHandlers(Handlers):
     """Handlers of streaming RPCs that a node serves."""
@@ -28,9 +26,9 @@ class RelayHandlers(Handlers):
     def _find_tenant(self, request: Any) -> User | None:
         return find_tenant(self._states.current().snapshot, parse_user_name(request.header.caller))
 
-    async def _query_node(
-        self, node: str, relay_request: OpenRelay, kind: type[_V]
-    ) -> AsyncIterator[tuple[ResponseHeader | None, _V]]:
+    async def _query_node[V](
+        self, node: str, relay_request: OpenRelay, kind: type[V]
+    ) -> AsyncIterator[tuple[ResponseHeader | None, V]]:
         """Yield a node's responses, the first one with the response header."""
         record = find_node(self._states.current().snapshot, node)
         header: ResponseHeader | None = self._build_header()

@@ -14,7 +14,7 @@ import enum
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dray.scheduler.access.core.permissions import Caller, Right, Rule, authorize
 from dray.scheduler.access.core.visibility import TenantScope
@@ -22,7 +22,6 @@ from dray.scheduler.state.peers import FORWARD_TIMEOUT_S
 
 Emit = Callable[[Any], None]
 """Sends a response, a class of `dray.views`; its header is added."""
-_Handler = TypeVar("_Handler", bound=Callable[..., Any])
 
 
 class Routing(enum.Enum):
@@ -63,7 +62,7 @@ class Rpc:
     operator_fields: tuple[str, ...] = ()
     check_tenant: Callable[[Any, TenantScope], None] | None = None
 
-    def __call__(self, handler: _Handler) -> _Handler:
+    def __call__[Handler: Callable[..., Any]](self, handler: Handler) -> Handler:
         """Mark a method as the handler of this RPC."""
         vars(handler)["rpc"] = self
         return handler

@@ -35,7 +35,7 @@ IDLE_TREES_MAX: Final = 256
 
 LEADER: Final = NodeId("")
 """The source of a `LocalSource`."""
-LocalSource: TypeAlias = Callable[[], AsyncGenerator[bytes, None]]
+LocalSource: TypeAlias = Callable[[], AsyncGenerator[bytes]]
 """Yields an object that this scheduler has itself."""
 
 

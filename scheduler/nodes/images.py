@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from dray.cluster.node_messages import OpenRelay, ProjectImageRequest, PullProgress
 from dray.errors import (
@@ -51,7 +51,6 @@ _IMAGE_MISSING_CODES: Final = (ErrorCode.NOT_FOUND, ErrorCode.UNIMPLEMENTED)
 
 PULL_TIMEOUT_S: Final = 1_800.0
 QUERY_TIMEOUT_S: Final = 10.0
-_T = TypeVar("_T")
 
 CredentialReader: TypeAlias = Callable[[str, str], Awaitable[bytes]]
 """Returns a project's login for a registry; empty: it has none."""
@@ -96,7 +95,7 @@ class ImageStreamer:
 
     async def stream_archive(
         self, sources: Iterable[tuple[NodeId, ImageLookup]]
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield the archive from the first node that has the image; one that broke off is last.
 
         Raises:
@@ -126,9 +125,7 @@ class ImageStreamer:
                 return
         raise Unavailable(failure) if failure else NotFound("no other node has the image")
 
-    async def _read_from_node(
-        self, node_id: NodeId, lookup: ImageLookup
-    ) -> AsyncGenerator[bytes, None]:
+    async def _read_from_node(self, node_id: NodeId, lookup: ImageLookup) -> AsyncGenerator[bytes]:
         async with self._relays.open(node_id, OpenRelay(save_image=lookup)) as relay:
             output, timeout_s = relay.output(), READ_TIMEOUT_S
             while True:
@@ -146,9 +143,9 @@ class ImageStreamer:
                     yield piece
 
 
-async def ask_node(
-    relays: RelayBroker, node_id: NodeId, request: OpenRelay, kind: type[_T], timeout_s: float
-) -> list[_T]:
+async def ask_node[T](
+    relays: RelayBroker, node_id: NodeId, request: OpenRelay, kind: type[T], timeout_s: float
+) -> list[T]:
     """Return a node's responses of one kind.
 
     Raises:

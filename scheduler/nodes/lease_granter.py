@@ -147,7 +147,7 @@ class SingletonLeaseGranter:
         try:
             async with asyncio.timeout(LEADER_CHECK_TIMEOUT_S):
                 return all((await wait_for_first(compare_key(), read_key())).values())
-        except (DrayError, TimeoutError):  # in doubt, no lease is granted
+        except DrayError, TimeoutError:  # in doubt, no lease is granted
             return False
 
 
@@ -156,7 +156,7 @@ async def _read_deputy_leases(store: Store, *, is_needed: bool) -> list[GrantCla
     try:
         async with asyncio.timeout(LEADER_CHECK_TIMEOUT_S):
             return await list_deputy_leases(store) if is_needed else None
-    except (DrayError, TimeoutError):  # the caller handles unknown leases
+    except DrayError, TimeoutError:  # the caller handles unknown leases
         return None
 
 

@@ -7,12 +7,9 @@ logs the error with its traceback, and continues.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
-def call_catching_errors(call: Callable[[], _T]) -> _T | Exception:
+def call_catching_errors[T](call: Callable[[], T]) -> T | Exception:
     """Return the result of a call, or the error that it raises."""
     try:
         return call()

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dray.clock import Clock
 from dray.daemon.log import Logger
@@ -28,7 +28,6 @@ from dray.views import ResponseHeader
 WARNINGS_MAX: Final = 100
 _NODES_PER_YIELD: Final = 20  # of 330 tasks each: 10 ms
 _INLINE_TASKS_MAX: Final = 10_000  # counting them takes 10 ms
-T = TypeVar("T")
 
 
 def _create_set_event() -> asyncio.Event:
@@ -197,7 +196,7 @@ class StateProvider:
             if index is not before:
                 self._task_index = index
 
-    async def run_in_thread_if_large(
+    async def run_in_thread_if_large[T](
         self, state: ClusterState, work: Callable[[ClusterState], T]
     ) -> T:
         """Run `work` on a state; in a thread if the cluster is large.

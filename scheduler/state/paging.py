@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from dray.clock import Clock
 from dray.convert.wire import PAGE_ITEMS_MAX
@@ -25,11 +25,9 @@ CACHED_LISTS_MAX: Final = 64  # the oldest is evicted
 LIST_TTL_S: Final = 60.0
 _TOKEN_PATTERN: Final = re.compile(r"([a-z2-7]{26})\.([0-9]{1,18})\.([0-9]{1,18})")
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
-class Page(Generic[T]):
+class Page[T]:
     """One page: its items, the token of the next one (empty: the last), and its state."""
 
     items: tuple[T, ...]
@@ -58,7 +56,7 @@ class Paginator:
         """Return the page of a list that a request asks for."""
         return self.get_page(request.page.items_max, request.page.page_token, items_of, size_of)
 
-    def get_page(
+    def get_page[T](
         self,
         items_max: int,
         token: str,
@@ -138,7 +136,7 @@ class Paginator:
             del self._cached_lists[number]
 
 
-def _count_that_fit(
+def _count_that_fit[T](
     state: ClusterState, items: tuple[T, ...], size_of: Callable[[ClusterState, T], int] | None
 ) -> int:
     """Return how many of the items fit into one message."""

@@ -68,7 +68,7 @@ class Peers:
 
     async def stream(
         self, address: HostPort, method: str, request: Any, timeout_s: float | None = None
-    ) -> AsyncGenerator[Any, None]:
+    ) -> AsyncGenerator[Any]:
         """Yield a scheduler's responses to a call with one request."""
         start = _bind(self._get_channel(address).unary_stream, method)
         with _manage_call(start(request, timeout=timeout_s)) as call:
@@ -166,7 +166,7 @@ async def _forward_requests(first: Any, requests: AsyncIterator[Any], call: Any)
         async for request in requests:
             await call.write(request)
         await call.done_writing()
-    except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
+    except grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError:
         # The receiving side reports the failure.
         async for _ in requests:
             continue

@@ -70,7 +70,7 @@ def _parameters(called: Any) -> str | None:
     """Return the parameters as in a signature, "a, b=, *, c="; None: nobody can say."""
     try:
         signature = inspect.signature(called)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     words: list[str] = []
     for each in signature.parameters.values():

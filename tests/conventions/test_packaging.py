@@ -201,7 +201,7 @@ def test_a_bundle_has_the_packages_that_dray_needs(about):
     """`wheels.txt` follows the dependencies, and each of them is locked."""
     pinned = {line.partition("==")[0] for line in list_requirements("arm64")}
     needed = required(about.get_all("Requires-Dist"), {"all"})
-    assert pinned ^ needed <= {"backports-zstd"}  # Python 3.14 needs none
+    assert pinned == needed
 
 
 def test_the_wheel_and_the_checkout_derive_the_same_source_version(wheel, tmp_path):

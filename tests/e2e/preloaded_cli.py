@@ -70,7 +70,7 @@ def _connected(host: Host) -> socket.socket:
     asked = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     try:
         asked.connect(path)
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         from tests.lab.bundle import find_python  # this file also runs where `tests` is not
 
         host.exec([find_python(), "-P", __file__, inside])

@@ -62,7 +62,7 @@ def build(arguments: argparse.Namespace) -> int:
     for name in arguments.names or BUILDS:
         if name == releases.DOCKER_29:
             path = releases.root_of(name)
-            releases.packages_for(path)
+            releases.python_prefix()
         else:
             path = upstream.build(name)
         print(f"{name:<15}{path}", flush=True)

@@ -46,7 +46,7 @@ class Traces:
     holders: frozenset[tuple[str, ProcessId]]
 
     @staticmethod
-    def of(number: int, directory: Path, cgroups: CgroupTree) -> "Traces":
+    def of(number: int, directory: Path, cgroups: CgroupTree) -> Traces:
         """Take the traces of a lab."""
         held = [  # read first, so that no number in it is one that the lab has released since
             (name, ProcessId(pid, start))

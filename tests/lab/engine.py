@@ -53,7 +53,7 @@ def answers(path: Path) -> bool:
     try:
         connection.request("GET", "/_ping")
         return connection.getresponse().status == http.client.OK
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
     finally:
         connection.close()

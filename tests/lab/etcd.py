@@ -60,7 +60,7 @@ class Member:
     endpoint: str
     peer_url: str
     data: Path
-    host: "Host | None" = None
+    host: Host | None = None
     process: Process | None = None
 
     @property
@@ -88,7 +88,7 @@ class EtcdCluster:
         size: int,
         directory: Path,
         *,
-        hosts: "Sequence[Host] | None" = None,
+        hosts: Sequence[Host] | None = None,
         extra_args: Sequence[str] = (),
         client_scheme: str = "http",
         client_args: Sequence[str] = (),
@@ -129,7 +129,7 @@ class EtcdCluster:
             for i in range(size)
         ]
 
-    def placed(self, hosts: "Sequence[Host]") -> list[Member]:
+    def placed(self, hosts: Sequence[Host]) -> list[Member]:
         """Return a member for each host."""
         return [
             Member(
@@ -150,7 +150,7 @@ class EtcdCluster:
 
     # --- the servers ---
 
-    def start(self) -> "EtcdCluster":
+    def start(self) -> EtcdCluster:
         """Start every member that does not run, and wait until the cluster is healthy."""
         for member in self.members:
             if not member.is_running:
@@ -247,7 +247,7 @@ class EtcdCluster:
                 member.process.wait()
                 member.process = None
 
-    def __enter__(self) -> "EtcdCluster":
+    def __enter__(self) -> EtcdCluster:
         """Start the cluster."""
         try:
             return self.start()

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
+from dray.bundle.builder.tree import SITE_PACKAGES
 from tests.lab import engine, loops, network, releases
 from tests.lab.errors import LabError
 from tests.lab.inside import ENGINE_ENDED, INSTALL_DIRECTORIES, LAYERED, OWN_DISK
@@ -62,7 +63,7 @@ class Setup:
 class Host:
     """One machine of the lab. It keeps its address, name and disk over power loss."""
 
-    def __init__(self, lab: "Lab", index: int) -> None:
+    def __init__(self, lab: Lab, index: int) -> None:
         """Refer to the host with this index (from 1) of a lab; use `Lab.host`."""
         self.lab = lab
         self.index = index
@@ -88,15 +89,13 @@ class Host:
         return f"unix://{self.docker_socket}"
 
     @functools.cached_property
-    def docker(self) -> "docker.DockerClient":
+    def docker(self) -> docker.DockerClient:
         """A client of this host's engine, closed with the lab."""
         import docker  # half a second: `lab exec` shall not wait for it
 
         return docker.DockerClient(base_url=self.docker_url, timeout=60)
 
-    def containers(
-        self, *labels: str, name: str = "", with_ended: bool = False
-    ) -> "list[Container]":
+    def containers(self, *labels: str, name: str = "", with_ended: bool = False) -> list[Container]:
         """Return the engine's containers, or those with all `labels` (`key=value`) and `name`.
 
         The SDK lists them and then inspects each. One that is removed in between is left out.
@@ -230,7 +229,7 @@ class Host:
     # --- the network ---
 
     def cut(
-        self, direction: str | Direction = Direction.BOTH, peers: Sequence["Host"] | None = None
+        self, direction: str | Direction = Direction.BOTH, peers: Sequence[Host] | None = None
     ) -> None:
         """Cut the host off, on top of the cuts there are.
 
@@ -412,17 +411,16 @@ class Host:
         if not self.setup.release:
             return None
         root = releases.root_of(self.setup.release)
-        packages = releases.packages_for(root)
-        version = releases.python_of(root)
+        prefix = releases.python_prefix()
         environment = self.directory / "environment"
-        site = environment / f"lib/python{version}/site-packages"
+        site = environment / SITE_PACKAGES
         site.mkdir(parents=True, exist_ok=True)
         (environment / "bin").mkdir(exist_ok=True)
-        (environment / "pyvenv.cfg").write_text(f"home = /usr/bin\nversion = {version}\n")
-        (site / "dray.pth").write_text(f"{packages}\n{releases.CHECKOUT}\n")
+        (environment / "pyvenv.cfg").write_text(f"home = {prefix}/bin\n")
+        (site / "dray.pth").write_text(f"{prefix / SITE_PACKAGES}\n{releases.CHECKOUT}\n")
         python = environment / "bin/python"
         python.unlink(missing_ok=True)
-        python.symlink_to("/usr/bin/python3")
+        python.symlink_to(prefix / "bin/python3")
         shutil.copy(Path(sys.prefix, "bin/dray"), environment / "bin")
         shared = [
             *("/dev", "/tmp", str(releases.CHECKOUT), str(self.lab.state.root)),  # noqa: S108 - where tests keep files

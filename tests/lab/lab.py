@@ -124,7 +124,7 @@ class Lab:
         forward_drop: bool = True,
         keep: bool = False,
         directory: Path | None = None,
-    ) -> "Lab":
+    ) -> Lab:
         """Sweep away abandoned labs, make a new one and return when every host's engine answers.
 
         Args:
@@ -171,12 +171,12 @@ class Lab:
         return lab
 
     @classmethod
-    def attach(cls, lab_id: str, directory: Path | None = None) -> "Lab":
+    def attach(cls, lab_id: str, directory: Path | None = None) -> Lab:
         """Return a lab that another process has made."""
         return cls(State(directory), lab_id)
 
     @classmethod
-    def live(cls, directory: Path | None = None) -> list["Lab"]:
+    def live(cls, directory: Path | None = None) -> list[Lab]:
         """Return all labs of this machine that are not abandoned."""
         state = State(directory)
         return [cls(state, record.id) for record in state.records() if not record.is_abandoned]
@@ -229,7 +229,7 @@ class Lab:
     def _down_at_exit(self) -> None:
         self.down()
 
-    def __enter__(self) -> "Lab":
+    def __enter__(self) -> Lab:
         """Return the lab itself."""
         return self
 

@@ -72,7 +72,7 @@ class Cuts:
     one_way: frozenset[tuple[int, int]] = field(default_factory=frozenset)
     dark: frozenset[int] = field(default_factory=frozenset)
 
-    def cut(self, index: int, direction: Direction, peers: Sequence[int] | None) -> "Cuts":
+    def cut(self, index: int, direction: Direction, peers: Sequence[int] | None) -> Cuts:
         """Return these cuts and those between a host and its peers (None: the switch too)."""
         added: set[tuple[int, int]] = set()
         for peer in (0,) if peers is None else peers:
@@ -82,11 +82,11 @@ class Cuts:
                 added.add((peer, index))
         return Cuts(self.one_way | added, self.dark)
 
-    def heal(self, index: int) -> "Cuts":
+    def heal(self, index: int) -> Cuts:
         """Return these cuts without any that one host has a part in."""
         return Cuts(frozenset(pair for pair in self.one_way if index not in pair), self.dark)
 
-    def power(self, index: int, *, on: bool) -> "Cuts":
+    def power(self, index: int, *, on: bool) -> Cuts:
         """Return these cuts with one host's power switched."""
         return Cuts(self.one_way, self.dark - {index} if on else self.dark | {index})
 

@@ -50,7 +50,7 @@ class Registry:
         self,
         directory: Path,
         *,
-        lab: "Lab | None" = None,
+        lab: Lab | None = None,
         credentials: tuple[str, str] | None = None,
         port: int | None = None,
     ) -> None:
@@ -82,7 +82,7 @@ class Registry:
             return {}
         return {"username": self.credentials[0], "password": self.credentials[1]}
 
-    def start(self) -> "Registry":
+    def start(self) -> Registry:
         """Start it and wait until it answers.
 
         Raises:
@@ -139,7 +139,7 @@ class Registry:
         finally:
             connection.close()
 
-    def push(self, client: "docker.DockerClient", image: str, name: str | None = None) -> str:
+    def push(self, client: docker.DockerClient, image: str, name: str | None = None) -> str:
         """Push an image that an engine has, by default under its own name; return its reference.
 
         Raises:
@@ -154,7 +154,7 @@ class Registry:
                 raise LabError(f"push of {reference}: {event['error']}")
         return reference
 
-    def pull(self, client: "docker.DockerClient", image: str) -> str:
+    def pull(self, client: docker.DockerClient, image: str) -> str:
         """Pull an image of this registry by its name here; return its image id."""
         reference = self.reference(image)
         return str(client.images.pull(reference, auth_config=self.auth_config or None).id)
@@ -165,7 +165,7 @@ class Registry:
             self._process.end()
             self._process = None
 
-    def __enter__(self) -> "Registry":
+    def __enter__(self) -> Registry:
         """Start it."""
         return self.start()
 

@@ -2,7 +2,7 @@
 
 The packages are unpacked and not configured: that takes a third of the time, and what scripts would
 have done for the few files that hosts need is done in `_finish`. The daemon under test runs there
-on the release's own Python, with the packages that the lock names for that version.
+on the Python that the bundle pins, because a release's own is too old for dray.
 """
 
 import contextlib
@@ -13,9 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
+from dray.bundle.builder.tree import PINS, PYTHON, SITE_PACKAGES
 from tests.lab import debian, upstream
 from tests.lab.cache import cache_directory, made_once
 from tests.lab.errors import LabUnavailable
+from tests.lab.pinned_python import unpack_python
 
 __all__ = [
     "CHECKOUT",
@@ -26,8 +28,7 @@ __all__ = [
     "made_once",
     "main",
     "newest",
-    "packages_for",
-    "python_of",
+    "python_prefix",
     "root_of",
 ]
 
@@ -48,12 +49,7 @@ E2E_FILES: Final = (
     "etc/ssl/certs/ca-certificates.crt",
 )
 FORMAT: Final = "3"  # part of the key: raise it when what is made below changes
-# Runs in a mount namespace of its own: compiles a folder with a root's Python, which differs from
-# the machine's.
-COMPILE: Final = """
-mount --bind "$1" "$2/mnt"
-exec chroot "$2" python3 -I -m compileall -q -j 0 -x /tests?/ /mnt
-"""
+COMPILE: Final = "python3 -I -m compileall -q -x /tests?/ /usr/lib/python3.*"
 
 
 def root_of(suite: str) -> Path:
@@ -79,24 +75,15 @@ def newest() -> str:
     return SUITES[0]
 
 
-def python_of(root: Path) -> str:
-    """Return the version of a root's Python, such as "3.13"."""
-    return (root / "usr/bin/python3").readlink().name.removeprefix("python")
-
-
-def packages_for(root: Path) -> Path:
-    """Return a folder with the Python packages that the daemons need, for the Python of a root.
+def python_prefix() -> Path:
+    """Return the prefix of a Python that runs on every release, and has the daemons' packages.
 
     Raises:
-        LabUnavailable: They cannot be installed; the message says why.
+        LabUnavailable: It cannot be installed; the message says why.
     """
-    version = python_of(root)
-    given = "".join(
-        (CHECKOUT / name).read_text() for name in ("pyproject.toml", "requirements.lock")
-    )
-    return made_once(
-        f"python{version}-{_key(FORMAT + given)}", lambda folder: _make_packages(root, folder)
-    )
+    files = (CHECKOUT / "pyproject.toml", CHECKOUT / "requirements.lock", PINS / "conda.lock")
+    given = "".join(file.read_text() for file in files)
+    return made_once(f"{PYTHON}-{_key(FORMAT + given)}", _make_python)
 
 
 def main() -> int:
@@ -112,7 +99,8 @@ def main() -> int:
 def _reason_against(suite: str) -> str:
     """Make what hosts of a release need; return why not, or ""."""
     try:
-        packages_for(root_of(suite))
+        root_of(suite)
+        python_prefix()
     except LabUnavailable as error:
         return str(error)
     return ""
@@ -125,7 +113,8 @@ def _key(text: str) -> str:
 def _make_root(suite: str, folder: Path, *extra_packages: str) -> None:
     debian.make(suite, folder, ("?essential", *PACKAGES, *extra_packages), variant="extract")
     _finish(folder)
-    _compile(folder / "usr/lib" / f"python{python_of(folder)}", folder)
+    # ufw is written in Python, and would otherwise compile its modules on each new host.
+    debian.run_here(["chroot", str(folder), "sh", "-c", COMPILE], check=False)
 
 
 def _make_docker_root(programs: Path, root: Path) -> None:
@@ -161,22 +150,18 @@ def _finish(root: Path) -> None:
         (root / name).mkdir(exist_ok=True)
 
 
-def _make_packages(root: Path, folder: Path) -> None:
-    """Install from wheels only: nothing is built, so no interpreter of that version is needed."""
+def _make_python(prefix: Path) -> None:
+    """Install Python and the packages, and compile them, or each daemon on each host would."""
+    unpack_python(prefix)
+    python = str(prefix / "bin" / PYTHON)
     debian.run_here(
         [
             *(str(Path(sys.prefix) / "bin/uv"), "pip", "install", "--quiet", "--only-binary=:all:"),
-            *("--python-version", python_of(root), "--target", str(folder)),
+            *("--python", python, "--target", str(prefix / SITE_PACKAGES)),
             *("-r", str(CHECKOUT / "pyproject.toml"), "--extra", "all"),
             *("-c", str(CHECKOUT / "requirements.lock")),
             "pydantic-settings",  # for the daemons of earlier commits
         ]
     )
-    _compile(folder, root)
-
-
-def _compile(folder: Path, root: Path) -> None:
-    """Compile a folder's Python files, or each daemon on each new host would."""
-    debian.run_here(
-        ["unshare", "--mount", "sh", "-ec", COMPILE, "sh", str(folder), str(root)], check=False
-    )
+    compile_all = ("-I", "-m", "compileall", "-q", "-j", "0", "-x", "/tests?/")
+    debian.run_here([python, *compile_all, str(prefix / "lib" / PYTHON)], check=False)

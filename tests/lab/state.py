@@ -55,7 +55,7 @@ class ProcessId:
     start: int
 
     @staticmethod
-    def of(pid: int) -> "ProcessId":
+    def of(pid: int) -> ProcessId:
         """Return the identity of a live process.
 
         Raises:
@@ -114,7 +114,7 @@ class Record:
         return json.dumps(document, indent=1)
 
     @staticmethod
-    def from_json(text: str) -> "Record":
+    def from_json(text: str) -> Record:
         """Return the record that `to_json` wrote."""
         document = json.loads(text)
         cuts = document.pop("cuts")

@@ -22,7 +22,7 @@ __all__ = ["RECIPES", "build", "build_conda_python", "install_from_conda", "run_
 
 BUILD_TIMEOUT_S: Final = 3600  # dockerd takes ten minutes on two busy cores
 INSTALL_HINTS: Final = {
-    "go": "install Go 1.26 or later",
+    "go": "install Go 1.27 or later",
     "micromamba": "install it as mamba's manual describes",
     "mvn": "install the package maven, and Java 17 or later",
     "npm": "install the package npm",
@@ -112,10 +112,10 @@ def build_conda_python() -> Path:
     def make(directory: Path) -> None:
         run_tool(
             *("micromamba", "create", "--yes", "--quiet", "--prefix", str(directory / "prefix")),
-            *("--override-channels", "--channel", "conda-forge", "python=3.12"),
+            *("--override-channels", "--channel", "conda-forge", "python=3.15"),
         )
 
-    return made_once("conda-python-3.12", make) / "prefix/bin/python"
+    return made_once("conda-python-3.15", make) / "prefix/bin/python"
 
 
 def install_from_conda(package: str, directory: Path) -> None:

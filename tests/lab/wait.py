@@ -3,18 +3,16 @@
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from tests.lab.errors import LabError
 
-T = TypeVar("T")
 POLL_S = 0.02
 # A check that takes this long starts programs. Run back to back, it would keep a core busy.
 SLOW_CHECK_S = 0.1
 SLOW_CHECK_POLL_S = 0.5
 
 
-def wait_for(
+def wait_for[T](
     condition: Callable[[], T | None],
     what: str,
     *,

@@ -25,7 +25,7 @@ from collections.abc import (
 )
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -65,7 +65,6 @@ from tests.support.clusters.node_agent import a_task, an_entry, task_id
 from tests.support.fakes.engine import FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
 
-T = TypeVar("T")
 STEPS_MIN = 30  # of the story below; fewer would mean that they are not counted
 ATTEMPTS_MAX = 5  # of a task in it; a death may cost one
 STEPS = {
@@ -191,7 +190,7 @@ class MortalRuntime(FakeRuntime):
         """Remove a container."""
         await self._step("remove", super().remove(container_id))
 
-    async def _step(self, name: str, call: Coroutine[Any, Any, T]) -> T:
+    async def _step[T](self, name: str, call: Coroutine[Any, Any, T]) -> T:
         number = self._death.begin(name)
         if not number:
             call.close()

@@ -61,7 +61,7 @@ def read_layers(data: bytes) -> list[bytes | None]:
     return [files.get(name) for name in json.loads(files["manifest.json"])[0]["Layers"]]
 
 
-async def stream(data: bytes, size_bytes: int = 700) -> AsyncGenerator[bytes, None]:
+async def stream(data: bytes, size_bytes: int = 700) -> AsyncGenerator[bytes]:
     """Yield data in chunks."""
     for start in range(0, len(data), size_bytes):
         yield data[start : start + size_bytes]

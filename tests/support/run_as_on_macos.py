@@ -51,9 +51,10 @@ def pretend() -> None:
         module = importlib.import_module(name)
         for attribute in filter(re.compile(pattern).fullmatch, dir(module)):
             delattr(module, attribute)
-    importlib.import_module("selectors").DefaultSelector = sys.modules["selectors"].PollSelector
+    selectors = importlib.import_module("selectors")
+    selectors.DefaultSelector = selectors.PollSelector
     importlib.import_module("sysconfig").get_config_vars()  # their file is named after the platform
-    os.process_cpu_count = os.cpu_count  # as Python 3.13 defines it without CPU affinity
+    os.process_cpu_count = os.cpu_count  # as Python defines it without CPU affinity
     sys.platform = "darwin"
     sys.modules["_scproxy"] = types.SimpleNamespace(_get_proxy_settings=dict, _get_proxies=dict)
     sys.modules.update(dict.fromkeys(DAEMON_MODULES))  # None: the import fails

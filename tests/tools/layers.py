@@ -71,10 +71,8 @@ def _static(name: str, *command: str) -> Layer:
 
 
 def _mypy() -> list[str]:
-    """Check as the Python that runs: packages installed for it may be typed for it only."""
     present = [name for name in SOURCES if any(Path(name).rglob("*.py"))]
-    version = "{}.{}".format(*sys.version_info)
-    return [str(BIN / "mypy"), "--no-error-summary", "--python-version", version, *present]
+    return [str(BIN / "mypy"), "--no-error-summary", *present]
 
 
 def _tests(name: str, limit_s: float, *, fast: bool = False, root: bool = False) -> Layer:
@@ -119,7 +117,7 @@ def _split(layer: Layer, *patterns: str, labs: tuple[str, ...] = ()) -> list[Lay
     return [*parts_by_path.values(), last]
 
 
-# Measuring doubles a layer's CPU time on Python 3.11, so only the unit layer is measured, and only
+# Measuring costs CPU time, so only the unit layer is measured, and only
 # on request.
 COVERAGE: Final = Layer(
     "coverage",

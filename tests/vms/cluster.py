@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from tests.lab.bundle import build_bundle
 from tests.lab.cache import made_once
@@ -31,7 +31,6 @@ FOLDER: Final = Path("/var/tmp", NAME)  # noqa: S108 - disks of gigabytes, for r
 LAPTOP: Final = FOLDER / "laptop"  # the home directory of the user outside
 COMMAND_LIMIT_S: Final = 7200  # emulated machines install Docker and dray in one command
 SHUTDOWN_TIMEOUT_S: Final = 300
-T = TypeVar("T")
 
 
 class Machines:
@@ -143,7 +142,7 @@ class Machines:
         else:
             self._clock.pass_by(seconds)
 
-    def each(self, do: Callable[[Machine], T]) -> list[T]:
+    def each[T](self, do: Callable[[Machine], T]) -> list[T]:
         """Do something with all that have power, at the same time; return what came of it."""
         on = [machine for machine in self.all if machine.is_on()]
         with ThreadPoolExecutor(len(self.all)) as pool:

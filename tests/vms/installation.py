@@ -64,11 +64,14 @@ class FromGit(Empty):
     def _run(self, name: str, script: str) -> None:
         """Run lines of shell; the cache is new unless DRAY_BUNDLE_CACHE names one."""
         self._out.say(name)
-        cache = {"DRAY_BUNDLE_CACHE": str(LAPTOP / "cache")}
+        defaults = {
+            "DRAY_BUNDLE_CACHE": str(LAPTOP / "cache"),
+            "PIPX_DEFAULT_PYTHON": os.path.realpath(sys.executable),
+        }
         done = subprocess.run(
             [LAPTOP / "run", "bash", "-ec", script],
             cwd=LAPTOP,
-            env={**cache, **os.environ, "PATH": "/usr/bin:/usr/sbin"},
+            env={**defaults, **os.environ, "PATH": "/usr/bin:/usr/sbin"},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

@@ -17,10 +17,12 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.soak.images import build_postgres_archive
+from dray.bundle.builder import tree
 from dray.cluster import ingress
 from tests.lab import debian
 from tests.lab.errors import LabError
 from tests.lab.images import BUSYBOX, CACHE_DIRECTORY, WEB, Image, image_archive, program_files
+from tests.lab.pinned_python import unpack_python
 from tests.vms.network import OUTSIDE, SUBNET_BITS, address, hardware_address
 
 __all__ = [
@@ -42,7 +44,7 @@ BASE_PACKAGES: Final = ("linux-image-cloud-amd64", "systemd-sysv", "dbus", "udev
 PIP_PACKAGES: Final = (
     *BASE_PACKAGES,
     *("docker.io", "docker-cli", "apparmor", "ufw", "iputils-ping", "procps", "ca-certificates"),
-    *("python3-venv", "etcd-server", "etcd-client"),
+    *("etcd-server", "etcd-client"),
     *("nftables", "iptables", "iproute2", "wireguard-tools", "cron"),
 )
 # In the local apt source: what dray installs, then what tests/upstream and the stories do.
@@ -87,10 +89,12 @@ rm -f /etc/hostname     # the kernel's command line names each machine
 """
 DISK_GIB: Final = 16  # sparse; a storage pool leaves 4 GiB of it free
 WHEELS: Final = "/opt/wheels"
+PYTHON_PREFIX: Final = "/opt/python"  # Debian's own Python is too old
+PYTHON: Final = f"{PYTHON_PREFIX}/bin/python3"
 # What `pip install '.[all]'` asks for on the machine.
 FETCH: Final = f"""
 rm -rf {WHEELS} /opt/dray
-python3 -m venv /opt/dray
+"$0" -m venv /opt/dray
 /opt/dray/bin/pip wheel -q -w {WHEELS} "$@"
 rm {WHEELS}/dray-*
 """
@@ -106,16 +110,16 @@ shutil.copytree("/opt/pip", sys.prefix, dirs_exist_ok=True)
 """
 COMPILE: Final = f"""
 rm -rf {COMPILED} /opt/dray
-python3 -m venv /opt/dray
+{PYTHON} -m venv /opt/dray
 if [ ! -e /opt/pip ]; then
   mkdir /opt/pip
   (cd /opt/dray && cp -r --parents bin/pip* lib/python3*/site-packages/pip* /opt/pip)
   find /opt/pip -name __pycache__ -prune -exec rm -r {{}} +
-  printf '%s' '{COPY_PIP}' >"$(echo /usr/lib/python3.*/ensurepip/__main__.py)"
+  printf '%s' '{COPY_PIP}' >{PYTHON_PREFIX}/lib/{tree.PYTHON}/ensurepip/__main__.py
 fi
 /opt/dray/bin/pip install -q '{CHECKOUT}[all]'
-PYTHONPYCACHEPREFIX={COMPILED} python3 -m compileall -q -j 0 --invalidation-mode unchecked-hash \\
-  /usr/lib/python3* /opt/dray/lib || true  # some files of packages are templates
+PYTHONPYCACHEPREFIX={COMPILED} {PYTHON} -m compileall -q -j 0 --invalidation-mode unchecked-hash \\
+  {PYTHON_PREFIX}/lib/{tree.PYTHON} /opt/dray/lib || true  # some files of packages are templates
 ln -sf /opt/dray/bin/dray /usr/local/bin/
 """
 FAST: Final = {
@@ -227,7 +231,11 @@ class PipRoot(Root):
 
     def __init__(self, suite: str) -> None:
         """Name the root of a release."""
-        super().__init__(suite, PIP_PACKAGES)
+        super().__init__(suite, PIP_PACKAGES, (tree.PINS / "conda.lock").read_text())
+
+    def _build(self, directory: Path) -> None:
+        super()._build(directory)
+        unpack_python(directory / PYTHON_PREFIX.lstrip("/"))
 
     def _update(self) -> None:
         for name, text in FAST.items():
@@ -246,8 +254,8 @@ class PipRoot(Root):
                 (place / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy2(TOP / name, place / name, follow_symlinks=False)
 
-    def _put_wheels(self) -> None:
-        """Put the wheels there that `pip install '.[all]'` asks for on that Python."""
+    def _put_wheels(self, python: str = PYTHON) -> None:
+        """Put the wheels there that `pip install '.[all]'` asks for on a Python."""
         project = tomllib.loads((TOP / "pyproject.toml").read_text())
         asked = repr((FETCH, project["build-system"], project["project"])).encode()
         stamp, key = self.path / "opt/wheels.stamp", hashlib.sha256(asked).hexdigest()
@@ -257,7 +265,7 @@ class PipRoot(Root):
             shutil.copyfile(f"/{name}", self.path / name)  # how packages are reached here
         (self.path / "etc/pip.conf").unlink(missing_ok=True)
         wanted = [*project["build-system"]["requires"], f"{CHECKOUT}[all]"]
-        _run_inside(self.path, ["sh", "-ec", FETCH, "sh", *wanted])
+        _run_inside(self.path, ["sh", "-ec", FETCH, python, *wanted])
         (self.path / "etc/pip.conf").write_text(PIP)
         stamp.write_text(key)
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import docker.errors
 
@@ -21,10 +21,9 @@ from tests.lab.wait import wait_for
 PROJECT: Final = "crowd"
 TIMEOUT_S: Final = 900.0
 HOSTS_AT_ONCE: Final = 4  # that boot or join: an engine gives up on a containerd that starts slowly
-_T = TypeVar("_T")
 
 
-def run_on_each(hosts: Iterable[Host], call: Callable[[Host], _T]) -> list[_T]:
+def run_on_each[T](hosts: Iterable[Host], call: Callable[[Host], T]) -> list[T]:
     """Call a function for each host, a few at a time."""
     with ThreadPoolExecutor(HOSTS_AT_ONCE) as pool:
         return list(pool.map(call, hosts))

@@ -163,7 +163,7 @@ def _told(pid: int, file: str) -> str:
     """Return a file of a process in `/proc`; empty if it has ended since it was listed."""
     try:
         return Path(f"/proc/{pid}/{file}").read_text(errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 

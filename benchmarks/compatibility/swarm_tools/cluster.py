@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from tests.e2e.hosts import machines
 from tests.lab import Host, Lab, LabError
@@ -22,7 +22,6 @@ FOLDER: Final = "/run/tools"  # of the manager: the files of the tools, and thei
 HOSTS: Final = 3
 LIMIT_S: Final = 60.0
 COMMAND_LIMIT_S: Final = 240.0
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,11 +84,11 @@ class Scene:
         )
 
 
-def settled(look: Callable[[], _T], wanted: _T) -> _T | str:
+def settled[T](look: Callable[[], T], wanted: T) -> T | str:
     """Look until what is wanted is seen, or for a minute; return what was seen last."""
     deadline_s = time.monotonic() + LIMIT_S
     while True:
-        seen: _T | str
+        seen: T | str
         try:
             seen = look()
         except (LabError, ValueError) as error:  # it does not listen yet, or answers no JSON

@@ -192,7 +192,7 @@ class Runner:
             signal.setitimer(signal.ITIMER_PROF, 2 + 5 * self._budget_s)  # ends an endless loop
             try:
                 source.load(changes)
-            except (TypeError, ValueError, AttributeError, LookupError):
+            except TypeError, ValueError, AttributeError, LookupError:
                 return "(import)"
             self._on_failure = self._exit_with
             for test in tests:

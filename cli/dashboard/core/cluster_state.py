@@ -7,7 +7,7 @@ last known state stays on screen: unknown does not mean gone.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Self
 
 from dray.cli.dashboard.core.usage import node_key, service_key, task_key
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
 STALE_STATE_TTL_S: Final = 60.0  # how long stale states are shown without a leader
 OUTAGE_GRACE_S: Final = 0.5  # a connection that is back sooner is not mentioned
-_V = TypeVar("_V")
 
 
 class ClusterObjects:
@@ -52,7 +51,7 @@ class ClusterObjects:
                 _upsert_or_delete(self.projects, project.name, project, gone)
 
 
-def _upsert_or_delete(objects: dict[str, _V], key: str, value: _V, is_deleted: bool) -> None:
+def _upsert_or_delete[V](objects: dict[str, V], key: str, value: V, is_deleted: bool) -> None:
     if is_deleted:
         objects.pop(key, None)
     else:

@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from dray.cli.base.connection import Caller, open_client
 
 if TYPE_CHECKING:
     from dray.client import Client
-
-_T = TypeVar("_T")
 
 
 class Connection:
@@ -34,9 +32,9 @@ class Connection:
         with self._runner:  # `open_client` adds hints to the error
             self._runner.run(self._stack.__aexit__(*failure))
 
-    def call(self, step: Callable[[Client], Awaitable[_T]]) -> _T:
+    def call[T](self, step: Callable[[Client], Awaitable[T]]) -> T:
         """Run a step, and return its result."""
-        results: list[_T] = []  # not the task's result: `Runner.run` takes the `repr` of that
+        results: list[T] = []  # not the task's result: `Runner.run` takes the `repr` of that
 
         async def run() -> None:
             if self._client is None:

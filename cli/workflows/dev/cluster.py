@@ -252,7 +252,7 @@ def _create_port_probe(port: int) -> Callable[[], Awaitable[bool]]:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 _, writer = await asyncio.open_connection(LOOPBACK_HOST, port)
-        except (OSError, TimeoutError):  # still starting; the caller polls
+        except OSError, TimeoutError:  # still starting; the caller polls
             return False
         writer.close()
         return True

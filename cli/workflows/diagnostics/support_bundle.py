@@ -49,7 +49,7 @@ class SupportBundle:
                     self.files[path] = str(response["logs"][name]).encode()[-bytes_max:]
                 if name in response["missing"]:
                     self.missing[path] = redact_text(str(response["missing"][name]))
-        except (zlib.error, ValueError, LookupError, TypeError, RecursionError):
+        except zlib.error, ValueError, LookupError, TypeError, RecursionError:
             self.missing[directory] = "the node's response is malformed"
 
     def pack(self, directory: str, now_unix_s: float) -> bytes:

@@ -215,7 +215,7 @@ async def _read_caddy_version(client: Client, task_id: TaskId | None) -> tuple[i
         async with asyncio.timeout(VERSION_TIMEOUT_S), client.exec(start) as session:
             async for output in session.output():
                 text = (text + (output.stdout or b""))[:_VERSION_BYTES_MAX]
-    except (DrayError, TimeoutError):  # the version is then unknown
+    except DrayError, TimeoutError:  # the version is then unknown
         return None
     match = re.match(rb"v?(\d+)\.(\d+)\.(\d+)", text)
     return tuple(map(int, match.groups())) if match else None

@@ -31,8 +31,8 @@ _UPDATING_STATES = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 
 
 async def stream_logs_with_resume(
-    query: LogQuery, stream: Callable[[LogQuery], AsyncGenerator[StreamLogsResponse, None]]
-) -> AsyncGenerator[StreamLogsResponse, None]:
+    query: LogQuery, stream: Callable[[LogQuery], AsyncGenerator[StreamLogsResponse]]
+) -> AsyncGenerator[StreamLogsResponse]:
     """Yield the responses to a query; when following, resume where the stream broke.
 
     Args:
@@ -64,7 +64,7 @@ async def stream_logs_with_resume(
 
 async def follow_until_exit(
     client: Client, query: LogQuery, *, outlasts_stop: bool = False
-) -> AsyncGenerator[StreamLogsResponse, None]:
+) -> AsyncGenerator[StreamLogsResponse]:
     """Yield the responses to a followed query, until no container can add a line.
 
     Args:

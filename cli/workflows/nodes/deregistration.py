@@ -124,7 +124,7 @@ async def open_registered_node(
                     open_client(replace(context, settings=settings))
                 )
                 is_ours = await _is_permitted_to_drain(client, node)
-            except (DrayError, OSError):  # try the next connection
+            except DrayError, OSError:  # try the next connection
                 continue
             if is_ours:
                 yield RegisteredNode(client, node.node_id)

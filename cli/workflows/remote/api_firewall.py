@@ -58,7 +58,7 @@ async def _fetch_managers(context: Context) -> tuple[str, dict[str, str] | None]
     try:
         async with open_client(context) as client:
             response = await client.list_nodes()
-    except (Unavailable, DeadlineExceeded):  # the firewalls may block this computer
+    except Unavailable, DeadlineExceeded:  # the firewalls may block this computer
         context.warn("no manager responds, so only those that this computer knows are changed")
         saved = context.settings.context
         return (saved and saved.cluster_id) or "", None

@@ -350,7 +350,7 @@ class KnownNodes:
         """Return the destinations by node name; an empty one for a node without a firewall."""
         try:
             return {name: str(text) for name, text in json.loads(self._file.read_bytes()).items()}
-        except (OSError, ValueError, AttributeError):  # the nodes are reported as unknown
+        except OSError, ValueError, AttributeError:  # the nodes are reported as unknown
             return {}
 
     def add(self, destinations: Mapping[str, str]) -> None:

@@ -96,7 +96,7 @@ def _is_input_redirected() -> bool:
     """Return whether standard input is a file, a pipe or a socket."""
     try:
         return not stat.S_ISCHR(os.fstat(sys.stdin.fileno()).st_mode)
-    except (OSError, ValueError):  # standard input is closed
+    except OSError, ValueError:  # standard input is closed
         return False
 
 

@@ -202,7 +202,7 @@ class _RunSession:
             try:
                 status = await self._run_hook(hook)
                 failure = f"exit code {status}"
-            except (NotFound, FailedPrecondition):  # the container has exited
+            except NotFound, FailedPrecondition:  # the container has exited
                 status = _KILLED_EXIT_CODE
             except DrayError as error:
                 status, failure = None, error.message

@@ -23,7 +23,7 @@ ATTEMPTS_MAX: Final = 3  # of a dependency that is retried
 PATIENCE_S: Final = 3.0  # a reason that passes sooner is neither shown nor acted on
 
 
-async def _watch_tasks(client: Client, project: str, name: str) -> AsyncGenerator[Task, None]:
+async def _watch_tasks(client: Client, project: str, name: str) -> AsyncGenerator[Task]:
     """Yield the changes of a project's tasks until a run is over."""
     kinds, exists = (WatchKind.SERVICE, WatchKind.TASK), False
     replies = client.watch(kinds, project, is_patient=True, with_environment=False)

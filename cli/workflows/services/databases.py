@@ -36,7 +36,7 @@ async def confirm_deleted_databases(
     try:
         async with asyncio.timeout(_PREVIEW_TIMEOUT_S):
             reply = await dry_run
-    except (InvalidRequest, NotFound, PermissionDenied):
+    except InvalidRequest, NotFound, PermissionDenied:
         raise
     except DrayError as error:  # the write may still succeed, since it needs no leader
         problem = error.message

@@ -16,7 +16,7 @@ import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 from queue import Queue
-from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias
+from typing import IO, TYPE_CHECKING, Final, TypeAlias
 
 from dray.cli.base.exit_status import UsageError
 from dray.errors import DrayError, ErrorCode, FailedPrecondition
@@ -301,7 +301,7 @@ def _check_same_file_type(member: tarfile.TarInfo, path: Path) -> None:
 def _extract_member(archive: tarfile.TarFile, member: tarfile.TarInfo, directory: Path) -> None:
     """Extract one entry below a directory, skipping devices and other special files.
 
-    This does not rely on tarfile's extraction filters, which Debian 12's Python 3.11.2 lacks.
+    tarfile's extraction filters are not used, because they change modes and refuse some links.
 
     Raises:
         FailedPrecondition: The entry would be written outside the directory, directly or through a
@@ -319,20 +319,18 @@ def _extract_member(archive: tarfile.TarFile, member: tarfile.TarInfo, directory
                 f"{directory}",
                 hint="copy the files that you need one by one",
             )
-    options: dict[str, Any] = {"set_attrs": not member.islnk()}  # a hard link shares them
-    if hasattr(tarfile, "fully_trusted_filter"):
-        options["filter"] = "fully_trusted"
+    set_attrs = not member.islnk()  # a hard link shares them
     if member.isdir():
         _check_same_file_type(member, path)  # an earlier entry may have put a link there
     if member.isdir() or not os.path.lexists(path):
-        archive.extract(member, directory, **options)
+        archive.extract(member, directory, set_attrs=set_attrs, filter="fully_trusted")
         return
     # The old file stays until the new one is complete, and a link is not written through.
     partial = path.with_name(f".dray-{secrets.token_hex(8)}.part")
     renamed = copy.copy(member)
     renamed.name = str(partial.relative_to(directory))
     try:
-        archive.extract(renamed, directory, **options)
+        archive.extract(renamed, directory, set_attrs=set_attrs, filter="fully_trusted")
         partial.replace(path)
     finally:
         partial.unlink(missing_ok=True)

@@ -41,7 +41,7 @@ async def describe_lifetime(client: Client, target: ServiceTarget, path: str, na
                 return ""
             if _is_below(destination, await _fetch_image_volumes(client, target, tasks)):
                 return ""
-    except (DrayError, TimeoutError):  # the note says that the mounts are unknown
+    except DrayError, TimeoutError:  # the note says that the mounts are unknown
         return f"unless the copy is in a volume, {lifetime}"
     return f"the copy is outside the container's mounts: {lifetime}"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Collection, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import DrayError, ErrorCode
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from dray.views import ProtectedVolume, ReplicatedVolume, StorageAnswer
 
 
-_T = TypeVar("_T")
 CONCURRENT_REQUESTS_MAX: Final = 16
 _RECORDS_TIMEOUT_S: Final = 5.0
 _REACHABLE_CONDITIONS: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
@@ -92,7 +91,7 @@ async def _fetch_recorded_storage(client: Client, node: str) -> StorageAnswer | 
     try:
         async with asyncio.timeout(_RECORDS_TIMEOUT_S):
             recorded = await client.list_storage(node, from_records=True)
-    except (DrayError, TimeoutError):  # no leader, or an earlier release that asks the node
+    except DrayError, TimeoutError:  # no leader, or an earlier release that asks the node
         return None
     return recorded if recorded.volumes or recorded.directories else None
 
@@ -125,7 +124,7 @@ async def fetch_replicated_volumes(
     return (response.volumes, response.header.is_observed) if response else ((), False)
 
 
-async def _unless_unsupported(call: Awaitable[_T]) -> _T | None:
+async def _unless_unsupported[T](call: Awaitable[T]) -> T | None:
     """Return a call's response; None from managers of an earlier release."""
     try:
         return await call

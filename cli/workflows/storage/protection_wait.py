@@ -114,7 +114,7 @@ async def _wait_for_replicas(
                 for data in (await client.get_protection(projects)).data:
                     if wait := by_key.get((data.project, data.name)):
                         wait.data = data
-        except (Unavailable, DeadlineExceeded):  # the leader changes
+        except Unavailable, DeadlineExceeded:  # the leader changes
             continue
         volumes = {(volume.project, volume.name): volume for volume in listed}
         for key, wait in by_key.items():

@@ -146,7 +146,7 @@ class _Restore:
 
     def call(
         self, client: Client, write: Write, *, discard_old_data: bool = False
-    ) -> AsyncGenerator[RestoreVolumeResponse, None]:
+    ) -> AsyncGenerator[RestoreVolumeResponse]:
         return client.restore_volume(
             *self.destination,
             self.selection,

@@ -164,7 +164,7 @@ async def apply_plan(
     engine: EngineClient,
     clock: Clock,
     timeout_s: float,
-) -> AsyncGenerator[CompletedMigrationStep, None]:
+) -> AsyncGenerator[CompletedMigrationStep]:
     """Run the steps of a plan, and yield each completed one.
 
     Raises:

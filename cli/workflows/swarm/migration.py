@@ -31,7 +31,6 @@ from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFoun
 from dray.images import registry_of
 from dray.model import ProjectSpec, PublishMode
 from dray.utils.polling import poll
-from dray.utils.timeouts import cleanup_timeout
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -195,7 +194,7 @@ class Migrator:
         try:
             async with asyncio.timeout(_EARLY_START_TIMEOUT_S):
                 await self._apply_and_wait(parts, credentials, ignores_ports=True)
-        except (TimeoutError, FailedPrecondition):
+        except TimeoutError, FailedPrecondition:
             # Only a head start; they are awaited again later.
             pass
 
@@ -300,7 +299,7 @@ class Migrator:
         """
         paused = _services_by_strategy(step, MigrationStrategy.PAUSED)
         try:
-            async with cleanup_timeout(self._timeout_s):
+            async with asyncio.timeout(self._timeout_s):
                 for stack in step:
                     await self._remove_from_dray(stack)
         except (TimeoutError, DrayError) as error:

@@ -33,7 +33,7 @@ def read_generated_file_digests(directory: Path) -> dict[str, str]:
 def _read_plan_file(directory: Path) -> dict[str, Any]:
     try:
         plan = json.loads((directory / _PLAN_FILE_NAME).read_bytes())
-    except (OSError, ValueError):  # then all files count as changed, and stay
+    except OSError, ValueError:  # then all files count as changed, and stay
         return {}
     return plan if isinstance(plan, dict) else {}
 

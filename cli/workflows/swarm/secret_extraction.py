@@ -82,7 +82,7 @@ def _find_system_directories() -> dict[str, bool]:
 @contextlib.asynccontextmanager
 async def _temporary_image(
     engine: EngineClient, directories: Mapping[str, bool]
-) -> AsyncGenerator[str, None]:
+) -> AsyncGenerator[str]:
     """Yield the id of a temporary image with only mount points for the host's programs."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
@@ -144,7 +144,7 @@ def _build_helper_service_spec(
 @contextlib.asynccontextmanager
 async def _temporary_service(
     engine: EngineClient, clock: Clock, spec: Json, image: str
-) -> AsyncGenerator[str, None]:
+) -> AsyncGenerator[str]:
     """Create a one-task service, yield its container's id, and remove it afterwards."""
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = image
     # `create_service` would look up a registry login, which this local image does not need.

@@ -74,7 +74,7 @@ def wait_for_node(node_id: str, context: str, environment: Mapping[str, str]) ->
         try:
             if not asyncio.run(is_starting()):
                 return
-        except (Unavailable, DeadlineExceeded):  # the managers are still starting
+        except Unavailable, DeadlineExceeded:  # the managers are still starting
             continue
         except DrayError:  # the command reports what concerns it
             return

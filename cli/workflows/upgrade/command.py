@@ -171,7 +171,7 @@ def _describe(bundle: Bundle) -> UpgradeBundle:
     return UpgradeBundle(manifest.architecture, bundle.sha256, size_bytes, manifest.etcd_versions)
 
 
-async def _read_chunks(path: Path) -> AsyncGenerator[bytes, None]:
+async def _read_chunks(path: Path) -> AsyncGenerator[bytes]:
     with await asyncio.to_thread(path.open, "rb") as file:
         while chunk := await asyncio.to_thread(file.read, _CHUNK_BYTES):
             yield chunk

@@ -84,7 +84,7 @@ async def predict_drain_problems(
         with_data = moving & await _slots_with_anonymous_volumes(client, node) if moving else set()
         has_files = is_scheduler_old or leaves_anonymous_data(plan)
         left_behind = _describe_data_left_behind(with_data) if with_data and has_files else ""
-    except (DrayError, TimeoutError):
+    except DrayError, TimeoutError:
         left_behind = _VOLUMES_UNKNOWN_WARNING if is_ready else ""  # else its tasks move anyway
     return DrainProblems(_describe_unmovable_tasks(staying) if staying else "", left_behind)
 
@@ -132,7 +132,7 @@ async def list_shutdown_warnings(client: Client, nodes: Sequence[str]) -> list[s
     try:
         async with asyncio.timeout(_RISKS_TIMEOUT_S):
             reply = await client.check_drain(nodes, is_quick=True)
-    except (DrayError, TimeoutError):  # the result says so
+    except DrayError, TimeoutError:  # the result says so
         return ["what a shutdown would take down is unknown: `dray cluster risks`"]
     # Without a quorum nothing would move, but the drain moves those tasks before the shutdown.
     risks = (risk for risk in reply.risks if not (risk.kind == "quorum" and risk.project))

@@ -217,5 +217,5 @@ def decode_containers(data: bytes) -> TaskContainers | None:
     """Return what `encode_containers` wrote; None if it is damaged or of another version."""
     try:
         return {fields["task_id"]: TaskContainer(**fields) for fields in json.loads(data)}
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return None

@@ -5,7 +5,7 @@ import warnings
 
 from dray.api.v1 import node_pb2 as dray_dot_api_dot_v1_dot_node__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class NodeServiceStub(object):
+class NodeServiceStub:
     """Served by every scheduler, for nodes.
     """
 
@@ -72,7 +72,7 @@ class NodeServiceStub(object):
                 _registered_method=True)
 
 
-class NodeServiceServicer(object):
+class NodeServiceServicer:
     """Served by every scheduler, for nodes.
     """
 
@@ -178,7 +178,7 @@ def add_NodeServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class NodeService(object):
+class NodeService:
     """Served by every scheduler, for nodes.
     """
 
@@ -372,7 +372,7 @@ class NodeService(object):
             _registered_method=True)
 
 
-class ManagerServiceStub(object):
+class ManagerServiceStub:
     """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8).
     """
 
@@ -389,7 +389,7 @@ class ManagerServiceStub(object):
                 _registered_method=True)
 
 
-class ManagerServiceServicer(object):
+class ManagerServiceServicer:
     """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8).
     """
 
@@ -417,7 +417,7 @@ def add_ManagerServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ManagerService(object):
+class ManagerService:
     """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8).
     """
 

@@ -144,7 +144,7 @@ def _find_runnable_python(workspace: Workspace) -> Path | None:
     python = build_runtime(workspace, architecture) / "bin" / PYTHON
     try:
         workspace.run(python, "-B", "-c", "")
-    except (OSError, BuildError):  # it cannot run here
+    except OSError, BuildError:  # it cannot run here
         return None
     return python
 

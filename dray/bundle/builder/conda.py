@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import io
-import sys
 import tarfile
 import zipfile
+from compression import zstd
 from pathlib import Path
 from typing import Final
 
 from dray.bundle.builder.tree import MACHINES_BY_ARCHITECTURE, read_pins
 from dray.bundle.builder.workspace import BuildError, Workspace
 from dray.bundle.download import describe_url, download_file
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 DEFAULT_CHANNEL: Final = "https://conda.anaconda.org/conda-forge"
 

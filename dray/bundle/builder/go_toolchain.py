@@ -37,7 +37,7 @@ def find_local_platform() -> tuple[str, str]:
 
 
 def read_go_version() -> str:
-    """Return the pinned version, such as "go1.27.3"."""
+    """Return the pinned version, such as "go1.27.5"."""
     return read_pins("go-toolchain.sum")[0][1].partition("-")[2].rpartition(".")[0]
 
 
@@ -93,6 +93,6 @@ def hash_module(file: Path) -> str:
                 # Escaped, so that a name cannot imitate several lines.
                 line = f"{content.hexdigest()}  {name}".replace("\n", "\\n")
                 digest.update(f"{line}\n".encode())
-    except (zipfile.BadZipFile, zlib.error):
+    except zipfile.BadZipFile, zlib.error:
         return ""
     return f"h1:{base64.b64encode(digest.digest()).decode()}"

@@ -12,7 +12,7 @@ BUILDER: Final = Path(__file__).parent
 PINS: Final = BUILDER / "pins"
 FILES: Final = BUILDER / "files"
 MACHINES_BY_ARCHITECTURE: Final = {name: key for key, name in ARCHITECTURES_BY_MACHINE.items()}
-PYTHON: Final = "python3.13"
+PYTHON: Final = "python3.15"
 SITE_PACKAGES: Final = f"lib/{PYTHON}/site-packages"
 
 

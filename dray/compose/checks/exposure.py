@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from dray.compose.checks.closed_routes import find_restriction_problem
@@ -28,7 +28,6 @@ _TIMEOUT_S_MAX: Final = 86_400.0
 _PAGE_BYTES_MAX: Final = 32_768
 _FILE_NAME_PATTERN: Final = re.compile(r"[^\s<]+\.html?")
 
-_T = TypeVar("_T", bound=Hashable)
 
 _PROJECT_PATTERN: Final = re.compile(r"[a-z0-9_*?-]{1,63}")
 
@@ -123,18 +122,18 @@ def _find_page_problem(page: str) -> tuple[str, str] | None:
     return None
 
 
-class PortListeners(Generic[_T]):
+class PortListeners[T: Hashable]:
     """The listeners of one port, by address. A wildcard address conflicts with all others."""
 
     def __init__(self) -> None:
         """Start empty."""
-        self._by_address: dict[str, dict[_T, None]] = {}
+        self._by_address: dict[str, dict[T, None]] = {}
 
-    def add(self, address: str, listener: _T) -> None:
+    def add(self, address: str, listener: T) -> None:
         """Add a listener; an empty address is the wildcard."""
         self._by_address.setdefault(address, {})[listener] = None
 
-    def find_conflicts(self, address: str) -> Iterator[_T]:
+    def find_conflicts(self, address: str) -> Iterator[T]:
         """Yield the listeners that conflict with an address."""
         if not address:
             return chain.from_iterable(self._by_address.values())

@@ -304,7 +304,7 @@ def parse_env_file(
     plaintext = resolver.decrypt(content, path, as_json=True)
     try:
         document = json.loads(plaintext, parse_int=str, parse_float=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise FailedPrecondition(f"{path} does not hold variables") from None
     added: dict[str, str] = {}
     for section in document.values() if file_format is SopsFormat.INI else [document]:

@@ -71,7 +71,7 @@ def detect_format(content: bytes, path: str = "") -> SopsFormat | None:
     if content.lstrip().startswith(b"{"):
         try:
             keys = json.loads(content).keys()
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
         if keys == {"data", "sops"} and not path.endswith(".json"):
             return SopsFormat.BINARY
@@ -98,7 +98,7 @@ def restrict_key_types(
     }.get(file_format, _restrict_json)
     try:
         text = restrict(content.decode(), fields)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return None if text is None else text.encode()
 

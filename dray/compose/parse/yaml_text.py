@@ -153,6 +153,8 @@ def _explain_yaml_error(problem: str, lines: list[str], mark: SourceMark) -> tup
         lines: The file.
         mark: Where it was noticed; the cause may be in the line above.
     """
+    if "maximum nesting depth" in problem:  # libyaml reads ahead, and meets its own limit first
+        return f"is nested more than {NESTING_DEPTH_MAX} levels deep", ""
     line, before = lines[mark[1] - 1] if mark[1] <= len(lines) else "", lines[max(mark[1] - 2, 0)]
     if line.lstrip().startswith("```"):
         return "is a Markdown fence, not YAML", "remove the lines with ```"

@@ -10,14 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from dray.compose.types import PROBLEMS_MAX, KeyPath, Position, Problem, format_key_path
 from dray.errors import DrayError
 from dray.model import StringMap, string_map
 from dray.units import parse_bytes, parse_cpus, parse_duration
-
-_Number = TypeVar("_Number", int, float)
 
 _INT64_MAX: Final = 2**63 - 1  # int64 on the wire and in Docker's API
 
@@ -284,7 +282,7 @@ class ConfigCursor:
         try:
             if not isinstance(self.value, bool):
                 return float(self.value)  # type: ignore[arg-type]
-        except (TypeError, ValueError):  # reported below
+        except TypeError, ValueError:  # reported below
             pass
         self.report_deploy_error(f"must be a number, not {self.value!r}")
         return default
@@ -310,7 +308,9 @@ class ConfigCursor:
         text = self.as_str()
         return self._parse_quantity(parse_duration, text) if self.is_set else None
 
-    def _parse_quantity(self, parse: Callable[[str], _Number], text: str) -> _Number | None:
+    def _parse_quantity[Number: (int, float)](
+        self, parse: Callable[[str], Number], text: str
+    ) -> Number | None:
         try:
             return parse(text)
         except DrayError as error:

@@ -206,7 +206,7 @@ class _Scan:
         shipped, source = self._shipped, self._source
         try:
             status = source.read_status(shipped.path, follows_links=True)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return
         if shipped.is_file:
             name = posixpath.basename(shipped.key or shipped.path)

@@ -225,7 +225,7 @@ class ImageDistribution:
         self._report(node, f"copied from {source} to {node}", response.copied_bytes)
 
     async def _upload(self, node: str, identity: ImageIdentity, held_layers: int) -> None:
-        async def stream_archive() -> AsyncGenerator[bytes, None]:
+        async def stream_archive() -> AsyncGenerator[bytes]:
             chains, size_bytes = compute_chain_ids(self._image.layers[:held_layers]), 0
             save = partial(save_image, self._reference, self._platforms.get(node, ""))
             async with contextlib.aclosing(omit_held_layers(save, chains)) as chunks:
@@ -247,5 +247,5 @@ class ImageDistribution:
             self._progress.print_line(f"{self._reference} {action} ({size})", is_progress=True)
 
 
-async def _empty_archive() -> AsyncGenerator[bytes, None]:
+async def _empty_archive() -> AsyncGenerator[bytes]:
     yield b""

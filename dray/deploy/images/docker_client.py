@@ -140,7 +140,7 @@ def untag_image(reference: str) -> None:
             api.remove_image(reference)
 
 
-async def save_image(reference: str, platform: str = "") -> AsyncGenerator[bytes, None]:
+async def save_image(reference: str, platform: str = "") -> AsyncGenerator[bytes]:
     """Yield the `docker save` archive of a local image, or of one of its platforms, in chunks.
 
     Raises:
@@ -233,7 +233,7 @@ def _run_filtered(
 def _get_descriptor(stream: TextIO) -> int:
     try:
         return stream.fileno()
-    except (OSError, AttributeError):  # a stream in memory
+    except OSError, AttributeError:  # a stream in memory
         return PIPE
 
 

@@ -465,12 +465,12 @@ class ImageCalls(Protocol):
 
     def inspect_images(
         self, node: str, query: ImageQuery, *, project: str
-    ) -> AsyncGenerator[ImageInfo, None]:
+    ) -> AsyncGenerator[ImageInfo]:
         """Have a node look images up."""
         ...
 
     def fetch_image(
         self, node: str, image: ImageFetch, *, project: str
-    ) -> AsyncGenerator[FetchImageResponse, None]:
+    ) -> AsyncGenerator[FetchImageResponse]:
         """Have a node pull an image."""
         ...

@@ -11,7 +11,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Set
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.model import (
     PORT_TIMEOUT_S,
@@ -40,7 +40,6 @@ _STALL_REASON: Final = (
     "it stopped answering during an update, and requests pile up; if the new container's start "
     "blocked it, set `order: stop-first` in deploy.update_config"
 )
-_T = TypeVar("_T")
 
 
 class PortStatus(enum.Enum):
@@ -195,7 +194,7 @@ def check_ports(before: PortCheck, entry: TaskSpecEntry, seen: PortObservation) 
     return PortCheck(status, reason, report, before.has_served, has_stood_by)
 
 
-def _choose_first(*rows: tuple[bool, _T], otherwise: _T) -> _T:
+def _choose_first[T](*rows: tuple[bool, T], otherwise: T) -> T:
     return next((result for applies, result in rows if applies), otherwise)
 
 

@@ -8,7 +8,7 @@ import secrets
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.errors import FailedPrecondition
 from dray.names import NodeId, RandomIds
@@ -34,7 +34,6 @@ _BOOT_ID_PATH: Final = Path("/proc/sys/kernel/random/boot_id")
 # The leader and the containers' labels have their content too, so a bad sector stops no daemon.
 _REPLACEABLE_FILES: Final = ("assignment.json", "tasks.json")
 _RETURN_PATHS_FILE: Final = "return-paths"  # earlier releases reject new fields in network.json
-_Value = TypeVar("_Value")
 
 
 class DataDirectory:
@@ -160,7 +159,7 @@ class DataDirectory:
             self._quarantine_file("identity.json", error)
             return Identity(config.record.node_id, 0, config.record.cluster_id)
 
-    def _read_and_decode(self, name: str, unpack: Callable[[bytes], _Value]) -> _Value | None:
+    def _read_and_decode[Value](self, name: str, unpack: Callable[[bytes], Value]) -> Value | None:
         data = None
         try:
             data = read_file(self.path / name)

@@ -13,7 +13,7 @@ import dataclasses
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dray.addresses import HostPort
 from dray.convert.codec import from_bytes, to_bytes
@@ -58,7 +58,6 @@ __all__ = [
 ]
 
 FORMAT_VERSION: Final = 1
-_Value = TypeVar("_Value")
 _OPTIONAL_NETWORK_FIELDS: Final = frozenset(
     {"public_keys", "is_relay", "hosts", "plain_zone", "shares_plain_zone"}
 )
@@ -348,5 +347,5 @@ def _pack_value(value: object) -> str:
     return base64.b64encode(to_bytes(value)).decode("ascii")
 
 
-def _unpack_value(text: Any, cls: type[_Value]) -> _Value:
+def _unpack_value[Value](text: Any, cls: type[Value]) -> Value:
     return from_bytes(base64.b64decode(text, validate=True), cls)

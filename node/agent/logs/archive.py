@@ -13,7 +13,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from dray.clock import Clock
 from dray.convert.node_messages import log_lines_from_bytes
@@ -43,8 +43,6 @@ CONCURRENT_READS_MAX: Final = 2  # the daemon's other disk access shares the thr
 LOSSES_MAX: Final = 5_000  # services
 _LOSSES_FILE: Final = "deleted.json"
 _DRAFT_SUFFIX: Final = ".draft"
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,7 +251,7 @@ class LogArchive:
         tail: LogTail | None,
         *,
         hides_secrets: bool = False,
-    ) -> AsyncGenerator[LogChunk, None]:
+    ) -> AsyncGenerator[LogChunk]:
         """Yield the lines that are in a query's time range and match a pattern, or their tail.
 
         Raises:
@@ -269,16 +267,16 @@ class LogArchive:
                 yield chunk
             skipped = 0
 
-    async def read_in_thread(
-        self, read: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs
-    ) -> _T:
+    async def read_in_thread[**P, T](
+        self, read: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Read or search logs in one of the few threads that all queries share.
 
         Raises:
             FailedPrecondition: The log cannot be read.
         """
 
-        def release(future: asyncio.Future[_T]) -> None:
+        def release(future: asyncio.Future[T]) -> None:
             self._read_slots.release()
             future.exception()  # the query may be cancelled, which does not stop the thread
 

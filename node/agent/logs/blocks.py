@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import os
 import struct
-import sys
 import time
 from collections import deque
 from collections.abc import Iterable, Sequence
+from compression import zstd
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -23,12 +23,6 @@ from typing import Final
 from dray.daemon.log_search import LinePattern
 from dray.node.runtime.interface import LogChunk, LogQuery, LogStream
 from dray.utils.secret_text import hide_known_values
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
-
 
 BLOCK_BYTES: Final = 256 * 1024  # of text; the last line may exceed it
 BLOCK_LINES_MAX: Final = 4_096

@@ -97,7 +97,7 @@ class LogReader:
         self._since_ns = None if since is None else int(since * _NS_PER_S) - 1
         self._until_ns = None if until is None else int(until * _NS_PER_S)
 
-    async def stream_lines(self) -> AsyncGenerator[LogLine | LogNotice, None]:
+    async def stream_lines(self) -> AsyncGenerator[LogLine | LogNotice]:
         """Yield lines, and notices about those that are missing.
 
         Raises:
@@ -197,7 +197,7 @@ class LogReader:
 
     async def _merge_existing_lines(
         self, sources: list[LogSource]
-    ) -> AsyncGenerator[LogLine | LogNotice, None]:
+    ) -> AsyncGenerator[LogLine | LogNotice]:
         """Yield the existing lines of all containers, in time order."""
         if self._query.tail == 0:  # only new lines
             now = (int(self._clock.unix_s() * _NS_PER_S), 0)
@@ -268,7 +268,7 @@ class LogReader:
 
     async def _read_unread(
         self, source: LogSource, tail: int | None = None, *, follow: bool = False
-    ) -> AsyncGenerator[LogChunk, None]:
+    ) -> AsyncGenerator[LogChunk]:
         """Yield a container's lines after those read before, on this or an earlier stream."""
         at_ns, lines = self._get_read_position(source)
         query = ContainerLogs(
@@ -317,7 +317,7 @@ class LogReader:
 
     async def _search_container(
         self, source: LogSource, query: ContainerLogs, pattern: LinePattern
-    ) -> AsyncGenerator[LogChunk, None]:
+    ) -> AsyncGenerator[LogChunk]:
         """Yield the matching lines of an existing container."""
         async with self._runtime.logs(source.container_id, query) as chunks:
             while batch := await _read_batch(chunks, 1 if query.follow else BLOCK_LINES_MAX):
@@ -352,7 +352,7 @@ class LogReader:
 
     # ---- new lines -------------------------------------------------------------------------------
 
-    async def _follow_new_lines(self) -> AsyncGenerator[LogLine | LogNotice, None]:
+    async def _follow_new_lines(self) -> AsyncGenerator[LogLine | LogNotice]:
         """Yield new lines as they arrive, until cancelled."""
         queue: asyncio.Queue[LogLine | LogNotice] = asyncio.Queue(QUEUE_LINES_MAX)
         watching = asyncio.create_task(self._run_followers(queue), name="followed containers")

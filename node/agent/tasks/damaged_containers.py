@@ -145,7 +145,7 @@ class DamagedContainers:
         try:
             async with asyncio.timeout(CHECK_TIMEOUT_S):
                 await self._runtime.ping()
-        except (DrayError, TimeoutError):  # that is a fault of the node, and of no object
+        except DrayError, TimeoutError:  # that is a fault of the node, and of no object
             self._runtime.failures.forget()
             return
         await asyncio.gather(*map(self._ask_again, suspects))

@@ -119,6 +119,6 @@ class EngineOutageMonitor:
         try:
             async with asyncio.timeout(PING_TIMEOUT_S):
                 await self._runtime.ping()
-        except (DrayError, TimeoutError):  # any failure counts as no response
+        except DrayError, TimeoutError:  # any failure counts as no response
             return False
         return True

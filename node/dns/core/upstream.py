@@ -145,7 +145,7 @@ def validate_response(
     """Validate an upstream response; return it in cacheable form, or why it is rejected."""
     try:
         message = dns.message.from_wire(data)
-    except (dns.exception.DNSException, ValueError):
+    except dns.exception.DNSException, ValueError:
         return RejectionReason.INVALID_OR_MISMATCHED
     if not _is_response_to(message, question, ident):
         return RejectionReason.INVALID_OR_MISMATCHED
@@ -158,7 +158,7 @@ def validate_response(
     message.set_rcode(dns.rcode.Rcode(code if code < 16 else RCode.SERVFAIL))
     try:
         encoded = message.to_wire(max_size=TCP_BYTES_MAX)
-    except (dns.exception.DNSException, ValueError):
+    except dns.exception.DNSException, ValueError:
         return RejectionReason.INVALID_OR_MISMATCHED
     offsets = find_ttl_offsets(encoded)
     assert offsets is not None, "what dnspython writes is whole"

@@ -53,7 +53,7 @@ def read_host_record(directory: Path) -> HostRecord | None:
     try:
         fields = json.loads((directory / _HOST_FILE_NAME).read_bytes())
         return HostRecord(str(fields["boot_id"]), str(fields["address"]), str(fields["original"]))
-    except (OSError, ValueError, KeyError, TypeError):  # a missing or damaged file counts as none
+    except OSError, ValueError, KeyError, TypeError:  # a missing or damaged file counts as none
         return None
 
 

@@ -108,8 +108,10 @@ async def _stop_if_clone(node: Node) -> None:
 
 def build_join_command(message: Rejoin, token: Path, *, has_systemd: bool) -> tuple[str, ...]:
     """Return the join command; it reads the token from a file, never from an argument."""
-    join = (sys.executable, "-P", "-m", "dray.cli", "join", str(message.scheduler), "--token", "-")
-    join += ("--wait", JOIN_TIMEOUT, *(("--manager",) if message.is_manager else ()))
+    join = (
+        *(sys.executable, "-P", "-m", "dray.cli", "join", str(message.scheduler), "--token", "-"),
+        *("--wait", JOIN_TIMEOUT, *(("--manager",) if message.is_manager else ())),
+    )
     if not has_systemd:
         return join
     # `exec`: once it returns, the file is open and can go.

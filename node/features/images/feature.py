@@ -152,9 +152,7 @@ async def _remove_storage(node: Node, relay: Relay, removal: StorageRemoval) -> 
         await relay.send(StorageRemoved(freed_bytes=freed_bytes))
 
 
-async def prefetch_image(
-    runtime: ImageStore, image: ImageFetch
-) -> AsyncGenerator[PullProgress, None]:
+async def prefetch_image(runtime: ImageStore, image: ImageFetch) -> AsyncGenerator[PullProgress]:
     """Pull an image; yield the progress about once a second.
 
     Nothing is yielded when the image is on the node already.
@@ -211,7 +209,7 @@ def _make_pull_error(image: ImageFetch, refused: Refused) -> DrayError:
 
 async def inspect_images(
     runtime: ImageStore, query: ImageQuery, platforms: PlatformChecker
-) -> AsyncGenerator[ImageInfo, None]:
+) -> AsyncGenerator[ImageInfo]:
     """Yield each image's information when ready, so a slow registry delays no other."""
     slots = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
 
@@ -253,7 +251,7 @@ async def _resolve_in_registry(runtime: ImageStore, lookup: ImageLookup) -> Imag
     return ImageInfo(digests=(digest,))
 
 
-async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[bytes, None]:
+async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[bytes]:
     """Yield a local image, pulled or copied, as an archive without tags and held layers.
 
     Raises:
@@ -271,7 +269,7 @@ async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[
     if not image.image_id:
         raise NotFound(f"there is no image {lookup.reference} on this node")
 
-    async def save() -> AsyncGenerator[bytes, None]:
+    async def save() -> AsyncGenerator[bytes]:
         async with runtime.save_image(image.image_id) as pieces:
             async for piece in pieces:
                 yield piece

@@ -283,7 +283,7 @@ class ProxyConfigurator:
                 if response.status == 200:
                     return None
                 body = await response.read(RESPONSE_BYTES_MAX)
-        except (FileNotFoundError, ConnectionRefusedError, HttpError):
+        except FileNotFoundError, ConnectionRefusedError, HttpError:
             return ""  # not started yet, or it exited during the request
         return body.decode(errors="replace") or f"HTTP/1.1 {response.status} {response.reason}"
 

@@ -154,7 +154,7 @@ class WebServerRunner:
     def _read_stored(self) -> WebServerConfig | None:
         try:
             return WebServerConfig(**json.loads(self._stored_path.read_bytes()))
-        except (OSError, ValueError, TypeError):  # a missing or damaged file counts as none
+        except OSError, ValueError, TypeError:  # a missing or damaged file counts as none
             return None
 
     def _store(self, config: WebServerConfig | None) -> None:

@@ -28,7 +28,7 @@ def read_host_file(path: str, bytes_max: int, volumes_root: str | None) -> HostF
                 file = replace(file, content=stream.read(bytes_max))
         mount = None if volumes_root is None else _read_mount(path, volumes_root)
         return replace(file, is_link=os.path.islink(path), mount=mount)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise FailedPrecondition(f"cannot read {path}: {error.strerror}") from None

@@ -64,7 +64,7 @@ class NodeUpgrader:
             bundle = UpgradeBundle(sha256=file.sha256, size_bytes=file.size_bytes)
             await self._bundles.store(bundle, chunks)
 
-    def read_bundle(self, file: BundleArchive) -> AsyncGenerator[bytes, None]:
+    def read_bundle(self, file: BundleArchive) -> AsyncGenerator[bytes]:
         """Yield a stored bundle; raises `NotFound` if it is not here."""
         self._check_bundle(file)
         return self._bundles.read(file.sha256)

@@ -307,7 +307,7 @@ class GossipIoDriver:
         for _ in range(ACCEPT_BATCH_MAX):
             try:
                 connection, source = self._tcp_listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):  # none is waiting any more
+            except BlockingIOError, ConnectionAbortedError:  # none is waiting any more
                 return
             except OSError:  # out of files or memory; the socket stays readable
                 self._loop.remove_reader(self._tcp_listener)
@@ -349,7 +349,7 @@ class GossipIoDriver:
                     await sockets.write_message(
                         connection, self._encrypt(answer, decrypted.sender_primary_key_id)
                     )
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             pass  # the peer went away: it will ask again
 
     # ---- encryption

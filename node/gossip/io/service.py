@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.addresses import HostPort, is_ip
 from dray.clock import SystemClock
@@ -74,7 +74,6 @@ REPLAYED_COMMANDS_MAX: Final = 4_096  # given before gossip runs
 GIL_SWITCH_INTERVAL_S: Final = 0.001
 VIEW_SEQUENCE_GAP_PER_RUN: Final = 1_000_000  # from one core's views to those of the next
 
-T = TypeVar("T")
 
 SAVED_ADDRESSES_MAX: Final = 256  # of those present; any one of them suffices
 FILE_BYTES_MAX: Final = 65_536
@@ -466,7 +465,7 @@ class GossipService:
             if not await self._query_core(lambda core: core.is_broadcast_pending(name)):
                 return
 
-    async def _query_core(self, query: Callable[[GossipCore], T]) -> T | None:
+    async def _query_core[T](self, query: Callable[[GossipCore], T]) -> T | None:
         """Run a query on the core in its thread; return None if the core is not running."""
         loop, core = self._gossip_loop, self._core
         if loop is None or core is None:
@@ -491,7 +490,7 @@ def read_addresses(path: Path, cluster_id: ClusterId) -> tuple[GossipAddress, ..
         if saved["cluster_id"] != cluster_id:
             return ()
         pairs = [(host, port) for host, port in saved["members"]]
-    except (OSError, ValueError, KeyError, TypeError):  # a missing or damaged file counts as none
+    except OSError, ValueError, KeyError, TypeError:  # a missing or damaged file counts as none
         return ()
     return tuple(
         GossipAddress(host, port)

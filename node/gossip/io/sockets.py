@@ -110,7 +110,7 @@ async def read_message(
         if size > STREAM_MESSAGE_BYTES_MAX + ENCRYPTION_OVERHEAD_BYTES:
             return None
         return await _read_exactly(connection, size)
-    except (EOFError, OSError):  # the peer has gone
+    except EOFError, OSError:  # the peer has gone
         return None
 
 
@@ -148,7 +148,7 @@ async def send_tcp_request(
             return ReachKind.ANSWERED, answer
     except ConnectionRefusedError:
         reach = ReachKind.REFUSED
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         # Silence: a filter, a route, a host that is gone; or accepted, and then nothing. When it
         # was this loop that came too late, the kernel has connected meanwhile.
         if _is_connected(connecting):

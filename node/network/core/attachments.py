@@ -142,7 +142,7 @@ def parse_attachments(data: bytes | None, subnet: str) -> Attachments:
             },
         )
         tasks = {TaskId(str(k)): _parse_task(v) for k, v in content["tasks"].items()}
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return empty
     return Attachments(pool, tasks)
 

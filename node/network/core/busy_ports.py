@@ -3,28 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 BUSY_AFTER_S: Final = 3.0  # outlasts an exiting process, or a short connection from that port
 FORGET_AFTER_S: Final = 120.0  # a port that is still wanted is claimed at least every minute
 
-_Port = TypeVar("_Port")
 
-
-class BusyPortTracker(Generic[_Port]):
+class BusyPortTracker[Port]:
     """The ports that were refused because they are in use. Times are monotonic."""
 
     def __init__(self) -> None:
-        self._first_and_last_refusal_s: dict[_Port, tuple[float, float]] = {}
+        self._first_and_last_refusal_s: dict[Port, tuple[float, float]] = {}
 
     @property
-    def ports(self) -> list[_Port]:
+    def ports(self) -> list[Port]:
         """The ports to probe."""
         return list(self._first_and_last_refusal_s)
 
-    def advance(
-        self, refused: Iterable[_Port], freed: Iterable[_Port], now_s: float
-    ) -> list[_Port]:
+    def advance(self, refused: Iterable[Port], freed: Iterable[Port], now_s: float) -> list[Port]:
         """Record new refusals, then ports found free; return those that have stayed in use."""
         times = self._first_and_last_refusal_s
         for port in refused:

@@ -122,7 +122,7 @@ def parse_wireguard_dump(text: str) -> WireGuardInterface:
     """
     try:
         return _parse_dump(text)
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         # Its first line has the private key.
         raise PeerMisbehaved("`wg show` printed an incomplete dump") from None
 

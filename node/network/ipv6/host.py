@@ -75,7 +75,7 @@ def read_changes(run_dir: Path) -> HostChanges | None:
         fields = json.loads((run_dir / _RECORD_NAME).read_bytes())
         lists = (tuple(fields[name]) for name in ("accept_ra_raised", "uplinks"))
         return HostChanges(fields["range6"], fields["owns_forwarding"], *lists)
-    except (OSError, ValueError, KeyError):  # a missing or damaged file counts as none
+    except OSError, ValueError, KeyError:  # a missing or damaged file counts as none
         return None
 
 
@@ -172,7 +172,7 @@ def configure_container(pid: int, address: str, address6: str) -> None:
     """
     try:
         namespace = os.open(f"/proc/{pid}/ns/net", os.O_RDONLY)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return
     try:
         enter = ("nsenter", f"--net=/proc/{os.getpid()}/fd/{namespace}")

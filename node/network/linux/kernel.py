@@ -123,7 +123,7 @@ def is_any_still_unbridged(links: Iterable[Link]) -> bool:
 def _read_int(file: Path) -> int:
     try:
         return int(file.read_text())
-    except (OSError, ValueError):  # it has gone with its container
+    except OSError, ValueError:  # it has gone with its container
         return 0
 
 

@@ -92,7 +92,7 @@ def parse_credentials(content: bytes, registry: str) -> RegistryCredentials | Re
         if any(tokens):
             return RegistryCredentials("", "", *tokens)
         return RegistryCredentials(str(entry["username"]), str(entry["password"]))
-    except (ValueError, KeyError, AttributeError, binascii.Error):
+    except ValueError, KeyError, AttributeError, binascii.Error:
         return Refused(
             RefusalKind.IMAGE_DENIED,
             f"the credentials for {registry} are not a valid entry of Docker's `auths`",

@@ -25,7 +25,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.errors import (
     DeadlineExceeded,
@@ -154,8 +154,6 @@ KILL_TIMEOUT_S: Final = 30.0  # a process that outlives SIGKILL for so long is s
 _NOT_FOUND_DAMAGE: Final = "the Docker Engine lists it, but does not find it"
 
 assert CONCURRENT_STARTS_MAX + STUCK_STARTS_MAX < CONCURRENT_CALLS_MAX
-
-T = TypeVar("T")
 
 
 def concurrent_start_limit(cores: int) -> int:
@@ -478,7 +476,7 @@ class DockerRuntime:
                     return None
                 if container.state is ContainerState.EXITED:
                     return container
-            except (Unavailable, DeadlineExceeded):
+            except Unavailable, DeadlineExceeded:
                 if not has_inspected:
                     raise
                 container = None
@@ -569,7 +567,7 @@ class DockerRuntime:
         try:
             async with asyncio.timeout(2 * self._client.overdue_s):
                 return await self._inspect_or_list(entry["Id"])
-        except (TimeoutError, DeadlineExceeded):  # it is reported as damaged
+        except TimeoutError, DeadlineExceeded:  # it is reported as damaged
             return container_from_list_entry(entry, "the Docker Engine does not respond")
 
     async def list_container_ids(self, cluster_id: ClusterId) -> frozenset[str]:
@@ -604,7 +602,7 @@ class DockerRuntime:
             path = f"/containers/{container_id}/stats"
             query = {"stream": "0", "one-shot": "1"}
             stats = await self._client.call("GET", path, query=query)
-        except (EngineApiError, EngineFailed):  # it has exited, or is damaged
+        except EngineApiError, EngineFailed:  # it has exited, or is damaged
             return None
         return usage_from_stats(container_id, stats)
 
@@ -947,7 +945,7 @@ def _to_refused(err: EngineApiError, container_id: str = "") -> Refused:
     return classify_engine_error(err.status, err.message, container_id=container_id)
 
 
-async def _gather_all(calls: Iterable[Coroutine[None, None, T]]) -> list[T]:
+async def _gather_all[T](calls: Iterable[Coroutine[None, None, T]]) -> list[T]:
     """Return all results in order; raise the first error once every call has ended."""
     done = await asyncio.gather(*calls, return_exceptions=True)
     results: list[T] = []

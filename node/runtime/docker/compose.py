@@ -72,7 +72,7 @@ class ComposeEngine:
         """Give a container a name that no other one has."""
         await self._call("POST", container_id, "/rename", query={"name": name})
 
-    async def follow_starts(self) -> AsyncGenerator[None, None]:
+    async def follow_starts(self) -> AsyncGenerator[None]:
         """Yield once the stream is open, and whenever a container with Compose's label starts."""
         filters = {"type": ["container"], "event": ["start"], "label": [LABEL_COMPOSE_PROJECT]}
         async with self._client.stream(

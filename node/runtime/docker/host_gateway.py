@@ -44,7 +44,7 @@ def _read_configured_addresses(root: Path) -> list[str]:
         settings = json.loads(file.read_bytes())
         listed = settings.get("host-gateway-ips") or [settings.get("host-gateway-ip")]
         return [str(address) for address in listed if address]
-    except (OSError, ValueError, AttributeError, TypeError):  # the engine has no such settings
+    except OSError, ValueError, AttributeError, TypeError:  # the engine has no such settings
         return []
 
 

@@ -277,7 +277,7 @@ async def assemble_image(
     assembler = ImageAssembler(bases, save_image)
     failures: list[DrayError] = []
 
-    async def upload() -> AsyncGenerator[bytes, None]:
+    async def upload() -> AsyncGenerator[bytes]:
         # The request ends normally after a failure, so that the engine finishes its clean-up.
         try:
             async with contextlib.aclosing(assembler.assemble(chunks)) as archive:

@@ -14,7 +14,7 @@ import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from dray.errors import DeadlineExceeded, DrayError, PeerMisbehaved, Unavailable
 from dray.images import DOCKER_HUB, is_digest, registry_of
@@ -44,7 +44,6 @@ _STATUSES_WITHOUT_SIZE: Final = frozenset({"Pulling fs layer", "Waiting"})  # no
 
 ProgressCallback: TypeAlias = Callable[[PullProgress], None]
 
-_T = TypeVar("_T")
 
 NodeLoginReader: TypeAlias = Callable[[str], bytes]
 """Returns the node's entry of Docker's `auths` for a registry, or nothing; blocks."""
@@ -85,7 +84,7 @@ async def resolve_image(
             if stream.status >= 400:
                 return classify_pull_error(stream.status, await stream.read_error_message())
             body = await stream.read_exactly(_DESCRIPTOR_BYTES_MAX)
-    except (DeadlineExceeded, TimeoutError):  # the result says so
+    except DeadlineExceeded, TimeoutError:  # the result says so
         text = f"the registry sent nothing for {RESOLVE_TIMEOUT_S:g} s"
         return Refused(RefusalKind.REGISTRY_UNREACHABLE, text, retryable=True)
     try:
@@ -325,7 +324,7 @@ class ImagePuller:
                 if stream.status >= 400:
                     return classify_pull_error(stream.status, await stream.read_error_message())
                 return await self._read_pull_progress(stream, report)
-        except (DeadlineExceeded, TimeoutError):
+        except DeadlineExceeded, TimeoutError:
             await self._client.fetch_version()  # raises if it is the engine that does not answer
             text = f"{image.reference}: the registry sent nothing for {self._stall_timeout_s:g} s"
             return Refused(RefusalKind.REGISTRY_UNREACHABLE, text, retryable=True)
@@ -417,12 +416,12 @@ def read_node_login(registry: str) -> bytes:
     return read_registry_credentials((registry,), environment).get(registry, b"")
 
 
-async def retry_with_node_login(
-    request: Callable[[RegistryCredentials | None], Awaitable[_T | Refused]],
+async def retry_with_node_login[T](
+    request: Callable[[RegistryCredentials | None], Awaitable[T | Refused]],
     reference: str,
     credentials: RegistryCredentials | None,
     own_login: NodeLoginReader | None,
-) -> _T | Refused:
+) -> T | Refused:
     """Make a request with a project's login; if it is refused, with the node's, and with none.
 
     Registries refuse a revoked login even for a public image. A retry that is denied too says

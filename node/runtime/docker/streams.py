@@ -250,7 +250,7 @@ class DockerExec:
         for delay_s in _RESIZE_RETRY_DELAYS_S:
             try:
                 await self._client.call("POST", f"/exec/{self._exec_id}/resize", query=size)
-            except (EngineApiError, Unavailable):
+            except EngineApiError, Unavailable:
                 # The engine refuses until the command runs, shortly after the start's response.
                 if await self._poll_exit_code() is not None:
                     return
@@ -304,7 +304,7 @@ def _signal_container_process(pid: int, number: int, container_id: str) -> None:
                 hint="run the daemon in the PID namespace of the Docker Engine",
             )
         os.kill(pid, number)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return  # it has ended
 
 

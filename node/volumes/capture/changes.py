@@ -127,6 +127,6 @@ def _list_mapped_inodes() -> frozenset[int]:
                     _, permissions, _, _, inode = line.split(None, 5)[:5]
                     if permissions.endswith(b"s"):
                         inodes.add(int(inode))
-        except (FileNotFoundError, ProcessLookupError, PermissionError):
+        except FileNotFoundError, ProcessLookupError, PermissionError:
             continue  # it has exited, or is outside of the daemon's user namespace
     return frozenset(inodes)

@@ -36,7 +36,7 @@ def find_cgroup(container: Container) -> str | None:
     """
     try:
         paths = _read_cgroup_paths(str(container.pid))
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     for controller, fs_type in (("freezer", "cgroup"), ("", "cgroup2")):
         # A container that runs systemd has its main process in a cgroup further down.

@@ -13,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dray.cluster.directories import PLACEHOLDER_FILE_NAMES
 from dray.data.catalogue import STORE_BY_FILE, Store, identify_file_name, is_disposable_path
@@ -30,7 +30,6 @@ _LASTING_FILES: Final = (
     *(name for name, store in STORE_BY_FILE.items() if not store.is_cache),
     *(f"{inner}/PG_VERSION" for inner in _POSTGRES_SUBDIRECTORIES),
 )
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +72,7 @@ def read_contents(path: str, timeout_s: float = _WALK_TIMEOUT_S) -> Contents:
     """
     try:
         root = os.stat(path)
-    except (FileNotFoundError, NotADirectoryError, ValueError):
+    except FileNotFoundError, NotADirectoryError, ValueError:
         return Contents()
     if not stat.S_ISDIR(root.st_mode):
         return Contents(True, True, size_bytes=root.st_size, modified_unix_s=root.st_mtime)
@@ -167,11 +166,11 @@ class PathReader:
         self._timeout_s = timeout_s
         self._calls: dict[tuple[object, str], tuple[asyncio.Future[Any], float]] = {}
 
-    async def call(self, function: Callable[[str], _Result], path: str) -> _Result | Unknown:
+    async def call[Result](self, function: Callable[[str], Result], path: str) -> Result | Unknown:
         """Return the function's result, or why there is none: a timeout or an `OSError`."""
         loop, key = asyncio.get_running_loop(), (function, path)
 
-        def finish(result: _Result | Unknown) -> None:
+        def finish(result: Result | Unknown) -> None:
             future.set_result(result)
             if loop.time() >= deadline_s:
                 loop.call_later(LATE_RESULT_TTL_S, self._calls.pop, key)
@@ -193,7 +192,7 @@ class PathReader:
         return future.result() if future.done() else Unknown("no response yet")
 
 
-def _call_blocking(function: Callable[[str], _Result], path: str) -> _Result | Unknown:
+def _call_blocking[Result](function: Callable[[str], Result], path: str) -> Result | Unknown:
     try:
         return function(path)
     except OSError as error:

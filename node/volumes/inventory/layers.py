@@ -190,7 +190,7 @@ def _scan_overlay(setup: ContainerSetup, proc: str) -> LayerScan | None:
     try:
         with _open(layers[0], os.O_DIRECTORY) as root:
             walk.search(root, "/")
-    except (OSError, ResourceExhausted):
+    except OSError, ResourceExhausted:
         if not walk.scan.databases:  # one is enough to know that the container has data
             raise
     times_ns = walk.scan.change_times_ns

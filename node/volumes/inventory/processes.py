@@ -46,6 +46,6 @@ def read_directory_id(path: str) -> tuple[int, int] | None:
     """Return a directory's device and inode, which all its mounts share; None: it is gone."""
     try:
         status = os.stat(path)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     return status.st_dev, status.st_ino

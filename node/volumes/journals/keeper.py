@@ -18,7 +18,7 @@ import weakref
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.clock import Clock
 from dray.daemon.failures import log_failure
@@ -43,7 +43,6 @@ from dray.node.volumes.pool.blocking import run_to_end
 JOURNALS_DIRECTORY: Final = "journals"  # in the node's data directory
 RETRY_INTERVAL_S: Final = 60.0
 _KERNEL_PATHS: Final = ("/dev/", "/proc/", "/sys/")
-_T = TypeVar("_T")
 
 
 def list_file_mounts(spec: ContainerSpec) -> list[Mount]:
@@ -308,7 +307,7 @@ def _has_pages(file: MountedFile) -> bool:
     return status is not None and status.st_size > 0 and not status.st_size % PAGE_BYTES_MIN
 
 
-async def _call(function: Callable[[], _T]) -> _T:
+async def _call[T](function: Callable[[], T]) -> T:
     return await run_to_end(asyncio.to_thread(function))
 
 

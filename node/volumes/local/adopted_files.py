@@ -46,7 +46,7 @@ def refresh_unused_copy(record: Path) -> None:
         return
     try:
         source, source_version, target, target_version = json.loads(record.read_bytes())
-    except (ValueError, TypeError):  # nothing proves that the copy is unchanged, so it stays
+    except ValueError, TypeError:  # nothing proves that the copy is unchanged, so it stays
         record.unlink()
         return
     has_source_changed = read_file_version(source) not in ([], source_version)

@@ -10,7 +10,7 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.cluster.directories import (
     encode_frame_header,
@@ -52,7 +52,6 @@ from dray.views import DirectoryReport
 PIECE_BYTES: Final = 1_048_576
 _SUBPATH_ENGINE_MIN: Final = 26  # the first Docker that mounts a part of a volume
 _ARRIVAL_TIMEOUT_S: Final = 10.0  # then the task starts without the edits, or says that it waits
-_T = TypeVar("_T")
 
 
 class LocalDirectories:
@@ -353,7 +352,7 @@ class LocalDirectories:
         store = VersionStore(self._root, project)
         return VolumeDirectory(store, path, parse_userns_offset(mountpoint), name)
 
-    async def _call(self, lock_name: str, function: Callable[..., _T], *arguments: object) -> _T:
+    async def _call[T](self, lock_name: str, function: Callable[..., T], *arguments: object) -> T:
         """Run blocking work to its end, one at a time for a name."""
         async with self._locks.setdefault(lock_name, asyncio.Lock()):
             try:

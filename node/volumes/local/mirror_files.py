@@ -50,7 +50,7 @@ class MirrorFiles:
         try:
             digest, sequence = self._state_path.read_text().split()
             return MirrorState(digest, int(sequence))
-        except (FileNotFoundError, ValueError):  # the next version replaces a damaged record
+        except FileNotFoundError, ValueError:  # the next version replaces a damaged record
             return MirrorState()
 
     def has_files(self) -> bool:

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.cluster.mirrors import name_mirror
 from dray.daemon.log import Logger
@@ -24,7 +24,6 @@ from dray.node.volumes.tree import remove_tree
 from dray.views import DirectoryAction, DirectoryCommand, MirrorState
 
 _REFRESH_TIMEOUT_S: Final = 10.0  # then a task starts on the version that the node has
-_T = TypeVar("_T")
 
 
 @dataclass(slots=True)
@@ -35,7 +34,7 @@ class _Mirror:
     task_ids: Sequence[TaskId] = ()
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    async def call(self, function: Callable[..., _T], *arguments: object) -> _T:
+    async def call[T](self, function: Callable[..., T], *arguments: object) -> T:
         async with self.lock:
             try:
                 return await run_to_end(asyncio.to_thread(function, *arguments))

@@ -68,7 +68,7 @@ class VolumeRecords:
             versions = Versions(dict(origins[-_ORIGINS_MAX:]), interrupted)
             digests = (*versions.digests_by_origin.values(), *filter(None, [interrupted]))
             return versions if all(map(is_digest, digests)) else Versions()
-        except (ValueError, TypeError, KeyError):  # then nothing is removed
+        except ValueError, TypeError, KeyError:  # then nothing is removed
             return Versions()
 
     def write_versions(self, versions: Versions) -> None:

@@ -120,7 +120,7 @@ class ServerFile:
     def _read_record(self) -> _Record | None:
         try:
             return _Record(*json.loads(self._record_path.read_bytes()))
-        except (FileNotFoundError, ValueError, TypeError):  # without it, no file is replaced
+        except FileNotFoundError, ValueError, TypeError:  # without it, no file is replaced
             return None
 
 

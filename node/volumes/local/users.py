@@ -41,7 +41,7 @@ async def _look_up(runtime: Runtime, container_id: str, path: str, wanted: str) 
             member = archive.next()
             file = archive.extractfile(member) if member and member.isfile() else None
             text = file.read(_ARCHIVE_BYTES_MAX).decode(errors="replace") if file else ""
-    except (NotFound, FailedPrecondition, tarfile.TarError):  # no such file, or no start either
+    except NotFound, FailedPrecondition, tarfile.TarError:  # no such file, or no start either
         return []
     rows = (line.split(":") for line in text.splitlines())
     return next((row for row in rows if len(row) >= 4 and wanted in (row[0], row[2])), [])

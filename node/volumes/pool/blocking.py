@@ -11,7 +11,7 @@ import shutil
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, ResourceExhausted
 from dray.machine.os_release import describe_remedy
@@ -21,11 +21,9 @@ from dray.utils.processes import Worker
 
 FULL_HINT: Final = "delete files in its volumes, free space on its disk, or raise its --pool-size"
 STALL_TIMEOUT_S: Final = 900.0  # `btrfs send` is silent while it compares millions of files
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
-async def run_to_end(work: Awaitable[_T]) -> _T:
+async def run_to_end[T](work: Awaitable[T]) -> T:
     """Delay a cancellation until short work has ended, so that the caller's locks cover it."""
     task = asyncio.ensure_future(work)
     try:
@@ -35,7 +33,7 @@ async def run_to_end(work: Awaitable[_T]) -> _T:
         raise
 
 
-async def call(function: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
+async def call[**P, T](function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a blocking function in a thread.
 
     Raises:
@@ -62,7 +60,7 @@ def find_program(name: str) -> str:
     )
 
 
-async def limit_stall(step: Awaitable[_T], program: str) -> _T:
+async def limit_stall[T](step: Awaitable[T], program: str) -> T:
     """Wait for a program to read, write or exit.
 
     Raises:

@@ -43,7 +43,7 @@ def is_mount_point(path: str) -> bool:
     """Return whether a mount is visible at a path, even a bind mount within one file system."""
     try:
         return _read_mount_id(path) != _read_mount_id(os.path.dirname(path))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
 
 

@@ -16,7 +16,6 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 from dray.clock import SystemClock
 from dray.daemon.failures import log_failure
@@ -33,8 +32,6 @@ from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.node.volumes.pool.host_records import HostPathRecord
 from dray.node.volumes.transfers import copy_directory, remove_directory
 from dray.views import DirectoryReport, HostPathReport
-
-_T = TypeVar("_T")
 
 
 class HostPaths:
@@ -241,7 +238,7 @@ class HostPaths:
                     await self._make_live(record)
                 if (record := self._records.get(name)) is not None:
                     self._problems[name] = await _call(_describe_problem, record)
-            except (Unavailable, DeadlineExceeded):  # the engine is down; the next pass retries
+            except Unavailable, DeadlineExceeded:  # the engine is down; the next pass retries
                 return
             except DrayError as error:
                 self._problems[name] = f"does not show the current data: {error.message}"
@@ -433,7 +430,7 @@ def _list_problems(record: HostPathRecord) -> Iterator[str]:
         )
 
 
-async def _call(function: Callable[..., _T], *arguments: object) -> _T:
+async def _call[T](function: Callable[..., T], *arguments: object) -> T:
     try:
         return await run_to_end(asyncio.to_thread(function, *arguments))
     except OSError as error:

@@ -254,7 +254,7 @@ class PoolRuntime(DockerRuntime):
         try:
             async with self.host_paths.removing(name):
                 return await self._remove_with_data(name)
-        except (Unavailable, DeadlineExceeded):  # the engine
+        except Unavailable, DeadlineExceeded:  # the engine
             raise
         except DrayError as error:
             return Refused(RefusalKind.OTHER, str(error), retryable=error.retryable)
@@ -266,7 +266,7 @@ class PoolRuntime(DockerRuntime):
                     if await self.is_pooled(name):
                         await Replacements(self.pool, self).remove(name)
                         return None
-        except (Unavailable, DeadlineExceeded):  # the engine
+        except Unavailable, DeadlineExceeded:  # the engine
             raise
         except DrayError as error:
             return Refused(RefusalKind.OTHER, error.message, retryable=error.retryable)

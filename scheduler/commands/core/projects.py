@@ -9,7 +9,7 @@ import contextlib
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
 from dray.compose.changes.diff import CONTENT_PATH_PATTERN
@@ -106,7 +106,6 @@ from dray.views import (
 )
 from dray.views.text import RESTART_PATH
 
-_Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 _PROJECT_SECTIONS: Final = frozenset({"services", "networks", "volumes", "configs", "secrets"})
 
 
@@ -315,7 +314,9 @@ def _removed_in_section(wanted: ApplyRequest, section: str) -> frozenset[str]:
     return frozenset(name for path_section, _, name in parts if path_section == section)
 
 
-def _without_keys(entries: tuple[_Entry, ...], removed: Collection[str]) -> tuple[_Entry, ...]:
+def _without_keys[Entry: (NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)](
+    entries: tuple[Entry, ...], removed: Collection[str]
+) -> tuple[Entry, ...]:
     return tuple(entry for entry in entries if entry.key not in removed)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from dray.model import (
     BackupPolicy,
@@ -24,8 +23,6 @@ from dray.scheduler.state.core.outcomes import RevisionOutcomes
 from dray.scheduler.store.core.records import ApplyUndo, ProjectRecord, ServiceUndo
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ChangeKind
-
-_Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, ContentRef)
 
 
 def build_undo_record(
@@ -105,7 +102,9 @@ def _replaced_parts(before: ProjectRecord, after: ProjectRecord) -> ApplyUndo:
     return ApplyUndo(parts, contents=tuple(ref for ref in configs if ref.key in keys))
 
 
-def _changed_or_removed(old: Iterable[_Entry], new: Iterable[_Entry]) -> tuple[_Entry, ...]:
+def _changed_or_removed[Entry: (NetworkSpec, VolumeSpec, ConfigSpec, ContentRef)](
+    old: Iterable[Entry], new: Iterable[Entry]
+) -> tuple[Entry, ...]:
     kept = set(new)
     return tuple(entry for entry in old if entry not in kept)
 
@@ -122,7 +121,9 @@ def _merge_replaced_parts(newer: ApplyUndo, older: ApplyUndo) -> ApplyUndo:
     return ApplyUndo(parts, contents=_last_by_key(*newer.contents, *older.contents))
 
 
-def _last_by_key(*entries: _Entry) -> tuple[_Entry, ...]:
+def _last_by_key[Entry: (NetworkSpec, VolumeSpec, ConfigSpec, ContentRef)](
+    *entries: Entry,
+) -> tuple[Entry, ...]:
     """Return the last entry of each key, sorted by key."""
     latest = {entry.key: entry for entry in entries}
     return tuple(latest[key] for key in sorted(latest))

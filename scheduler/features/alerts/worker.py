@@ -108,7 +108,7 @@ def _capture_warnings(*, with_causes: bool = False) -> Iterator[list[str]]:
         logger.removeHandler(handler)
 
 
-def _request(method: str, url: str, body: object, *, is_check: bool) -> str:
+def _request(method: str, url: str, body: dict[str, Any] | None, *, is_check: bool) -> str:
     """Return why a request failed; empty: it did not. A redirect would turn a POST into a GET."""
     try:
         if is_check:

@@ -80,7 +80,7 @@ async def query_prometheus(
         return await _send_query(url, target.query, transport)
 
 
-async def _as_bytes(output: AsyncIterator[object]) -> AsyncGenerator[bytes, None]:
+async def _as_bytes(output: AsyncIterator[object]) -> AsyncGenerator[bytes]:
     async for piece in output:
         assert isinstance(piece, bytes), piece
         yield piece

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.api.v1 import cluster_pb2
 from dray.cluster.node_messages import MembersQuery, OpenRelay
@@ -38,8 +38,6 @@ from dray.views import (
 RESPONSE_TIMEOUT_S: Final = 8.0  # 5 s to open the relay, plus time to read the response
 FORWARDED_QUERY_TIMEOUT_S: Final = RESPONSE_TIMEOUT_S + 1.0  # clients wait for 10 s
 MEMBERS_MAX: Final = 10_000
-
-T = TypeVar("T")
 
 
 class NodeQueryHandlers(Handlers):
@@ -81,7 +79,9 @@ class NodeQueryHandlers(Handlers):
         answers = await self._query_node(record, OpenRelay(usage=query), UsageHistory)
         return HandlerResult(GetUsageHistoryResponse(history=answers[-1]), state)
 
-    async def _query_node(self, record: NodeRecord, request: OpenRelay, kind: type[T]) -> list[T]:
+    async def _query_node[T](
+        self, record: NodeRecord, request: OpenRelay, kind: type[T]
+    ) -> list[T]:
         """Query a node through a relay, and return its responses; at least one."""
         responses: list[T] = []
         try:

@@ -82,7 +82,7 @@ class LogMerger:
 
     async def stream_responses(
         self, request: Any, header: ResponseHeader
-    ) -> AsyncGenerator[StreamLogsResponse, None]:
+    ) -> AsyncGenerator[StreamLogsResponse]:
         """Yield the replies to a query; the first one has the header.
 
         Raises:
@@ -161,7 +161,7 @@ class LogMerger:
 
     async def _merge_lines(
         self, query: LogQuery, nodes: _QueriedNodes
-    ) -> AsyncGenerator[StreamLogsResponse, None]:
+    ) -> AsyncGenerator[StreamLogsResponse]:
         """Yield all lines in time order, and end."""
 
         async def read(node_id: NodeId, source: _NodeLogSource) -> None:
@@ -200,7 +200,7 @@ class LogMerger:
 
     async def _follow_all_nodes(
         self, query: LogQuery, nodes: _QueriedNodes
-    ) -> AsyncGenerator[StreamLogsResponse, None]:
+    ) -> AsyncGenerator[StreamLogsResponse]:
         """Yield lines as they arrive, also of nodes that get tasks of the query later."""
         shared: asyncio.Queue[LogLines | LogNotice] = asyncio.Queue(_READ_AHEAD_MESSAGES)
         reading = asyncio.create_task(
@@ -256,8 +256,7 @@ class LogMerger:
                             group.create_task(follow(node_id))
                     await self._environment.mirror.wait_changed(state.snapshot.revision)
         except* NotLeader as errors:
-            failure = errors.exceptions[0]
-        raise failure  # Python 3.11.2 wraps an error raised inside `except*` in a new group
+            raise errors.exceptions[0] from None
 
     async def _follow_node(
         self, node_id: NodeId, query: LogQuery, shared: asyncio.Queue[LogLines | LogNotice]

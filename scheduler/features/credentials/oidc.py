@@ -86,11 +86,11 @@ class _IssuerKeys:
     def __init__(self, url: str, ca: bytes, clock: Clock) -> None:
         self.problem = ""  # of the last download
         self._url, self._ca, self._clock = url, ca, clock
-        self._keys: dict[str, RSAPublicKey] = {}
+        self._keys: dict[str, jwt.PyJWK] = {}
         self._downloaded_s = self._attempted_s = -math.inf
-        self._download: asyncio.Future[dict[str, RSAPublicKey] | str] | None = None
+        self._download: asyncio.Future[dict[str, jwt.PyJWK] | str] | None = None
 
-    async def find_key(self, key_id: str) -> RSAPublicKey:
+    async def find_key(self, key_id: str) -> jwt.PyJWK:
         """Return a key, downloading the set again if it is old or lacks that key."""
         if key_id in self._keys and self._age_s < _CACHE_TTL_S:
             return self._keys[key_id]
@@ -124,7 +124,7 @@ class _IssuerKeys:
     def _age_s(self) -> float:
         return self._clock.monotonic_s() - self._downloaded_s
 
-    def _store_result(self, download: asyncio.Future[dict[str, RSAPublicKey] | str]) -> None:
+    def _store_result(self, download: asyncio.Future[dict[str, jwt.PyJWK] | str]) -> None:
         self._download, self._attempted_s = None, self._clock.monotonic_s()
         if isinstance(result := download.result(), str):
             self.problem = result
@@ -153,7 +153,7 @@ def _read_key_id(token: str, issuer: str) -> str:
     return str(header.get("kid", ""))
 
 
-def _download_keys(issuer: str, ca: bytes) -> dict[str, RSAPublicKey] | str:
+def _download_keys(issuer: str, ca: bytes) -> dict[str, jwt.PyJWK] | str:
     """Return an issuer's signing keys by id, or why they cannot be read. Blocks."""
     origin = "/".join(issuer.split("/")[:3])
     try:
@@ -175,7 +175,7 @@ def _download_keys(issuer: str, ca: bytes) -> dict[str, RSAPublicKey] | str:
             continue
         # A key of an unknown type must not disable the others.
         with contextlib.suppress(jwt.PyJWTError, ValueError, TypeError, KeyError):
-            key = jwt.PyJWK(entry, _ALGORITHM).key
-            if isinstance(key, RSAPublicKey) and key.key_size >= _KEY_BITS_MIN:
+            key = jwt.PyJWK(entry, _ALGORITHM)
+            if isinstance(key.key, RSAPublicKey) and key.key.key_size >= _KEY_BITS_MIN:
                 keys[str(entry["kid"])] = key
     return keys

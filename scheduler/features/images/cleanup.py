@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakValueDictionary
 
 from dray.clock import sleep_in_step
@@ -43,7 +43,6 @@ HEADROOM_FRACTION: Final = 0.05  # of the disk, freed beyond the threshold
 BUILD_CACHE_AGES_S: Final = (7 * 86_400, 86_400, 3_600, 0)  # since its last use; the oldest first
 UPLOAD_GRACE_S: Final = 3_600.0  # for `dray up` to build its other images, and store the project
 UPLOADS_MAX: Final = 10_000
-_V = TypeVar("_V")
 
 
 class ImageCleanup:
@@ -207,5 +206,5 @@ class ImageCleanup:
     def _postpone(self, node_id: NodeId, image_id: str, delay_s: float) -> None:
         self._postponed_until_s[node_id, image_id] = self._environment.clock.monotonic_s() + delay_s
 
-    async def _ask(self, node_id: NodeId, request: OpenRelay, kind: type[_V]) -> list[_V]:
+    async def _ask[V](self, node_id: NodeId, request: OpenRelay, kind: type[V]) -> list[V]:
         return await ask_node(self._environment.relays, node_id, request, kind, NODE_TIMEOUT_S)

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import requests  # noqa: TID251 - the acme library is built on it
 from acme import errors, messages
@@ -29,7 +29,6 @@ REQUEST_TIMEOUT_S: Final = 45  # some CAs sign the certificate before they respo
 RETRY_DELAYS_S: Final = (1.0, 2.0, 4.0)
 RETRY_AFTER_WAIT_MAX_S: Final = 60.0  # a longer Retry-After ends the attempt and delays the next
 RETRY_AFTER_MAX_S: Final = 7 * 86_400.0  # the longest rate limit of Let's Encrypt
-_T = TypeVar("_T")
 # The library raises the last three if a response lacks a field that the standard requires.
 _ACME_ERRORS: Final = (
     *(errors.Error, JoseError, requests.RequestException, OSError, ValueError),
@@ -44,7 +43,7 @@ _REQUIRED_ENDPOINTS: Final = ("newNonce", "newAccount", "newOrder")
 
 
 @dataclass(frozen=True, slots=True)
-class AcmeResponse(Generic[_T]):
+class AcmeResponse[T]:
     """A successful response.
 
     Attributes:
@@ -52,7 +51,7 @@ class AcmeResponse(Generic[_T]):
         retry_after_s: Its Retry-After; 0: none.
     """
 
-    body: _T
+    body: T
     retry_after_s: float
 
 
@@ -107,14 +106,14 @@ class AcmeSession:
             self._directory = (await self._send(self._request_directory, _parse_directory)).body
         return self._directory
 
-    async def get(self, url: str, parse: Callable[[requests.Response], _T]) -> AcmeResponse[_T]:
+    async def get[T](self, url: str, parse: Callable[[requests.Response], T]) -> AcmeResponse[T]:
         """Send an unsigned GET."""
         await self.get_directory()
         return await self._send(lambda: self._network.get(url), parse)
 
-    async def post(
-        self, url: str, payload: Any, parse: Callable[[requests.Response], _T]
-    ) -> AcmeResponse[_T]:
+    async def post[T](
+        self, url: str, payload: Any, parse: Callable[[requests.Response], T]
+    ) -> AcmeResponse[T]:
         """Send a signed request, which reads the resource if `payload` is None.
 
         A request whose response is lost is sent again, so the CA may refuse it as a duplicate.
@@ -124,9 +123,9 @@ class AcmeSession:
             lambda: self._network.post(url, payload, new_nonce_url=nonce_url), parse
         )
 
-    async def _send(
-        self, request: Callable[[], requests.Response], parse: Callable[[requests.Response], _T]
-    ) -> AcmeResponse[_T]:
+    async def _send[T](
+        self, request: Callable[[], requests.Response], parse: Callable[[requests.Response], T]
+    ) -> AcmeResponse[T]:
         delays_s = iter(RETRY_DELAYS_S)
         while True:
             try:
@@ -137,9 +136,9 @@ class AcmeSession:
                     raise
                 await self.clock.sleep(max(delay_s, error.retry_after_s))
 
-    def _send_blocking(
-        self, request: Callable[[], requests.Response], parse: Callable[[requests.Response], _T]
-    ) -> AcmeResponse[_T]:
+    def _send_blocking[T](
+        self, request: Callable[[], requests.Response], parse: Callable[[requests.Response], T]
+    ) -> AcmeResponse[T]:
         self._last_response = None
         try:
             response = request()
@@ -207,7 +206,7 @@ def parse_retry_after_s(headers: Mapping[str, str], now_unix_s: float) -> float:
 def _parse_date_unix_s(text: str, default: float) -> float:
     try:
         return email.utils.parsedate_to_datetime(text).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return default
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from http import HTTPStatus
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import requests  # noqa: TID251 - the acme library is built on it
 from acme import challenges, messages
@@ -25,7 +25,6 @@ from dray.utils.backoff import Backoff
 
 ORDER_TIMEOUT_S: Final = 90.0  # of waiting for an order's validation, and again for its issuance
 POLL_BACKOFF: Final = Backoff(first_s=0.25, max_s=4.0)  # the CA's Retry-After overrides it
-_T = TypeVar("_T")
 
 
 class _NewOrder(messages.NewOrder):
@@ -34,7 +33,7 @@ class _NewOrder(messages.NewOrder):
     replaces: str | None = field("replaces", omitempty=True)
 
 
-class _Poller(Generic[_T]):
+class _Poller[T]:
     """Reads an order or authorization again and again, no more often than the CA allows.
 
     Attributes:
@@ -43,7 +42,7 @@ class _Poller(Generic[_T]):
     """
 
     def __init__(
-        self, session: AcmeSession, url: str, parse: Callable[[requests.Response], _T], goal: str
+        self, session: AcmeSession, url: str, parse: Callable[[requests.Response], T], goal: str
     ) -> None:
         self._session, self._url, self._parse, self._goal = session, url, parse, goal
         self._waited_s = 0.0
@@ -51,7 +50,7 @@ class _Poller(Generic[_T]):
         self._retry_after_s = 0.0
         self.refusal: CaError | None = None
 
-    async def poll(self) -> _T:
+    async def poll(self) -> T:
         """Wait for the next poll's turn, and return the resource.
 
         Raises:

@@ -6,20 +6,17 @@ import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
 
 from dray.errors import DrayError, InternalError
 
-_T = TypeVar("_T")
 
-
-async def run_in_own_thread(function: Callable[[], _T]) -> _T:
+async def run_in_own_thread[T](function: Callable[[], T]) -> T:
     """Return the result of a call that may block for long. The caller bounds their number.
 
     The API needs the default thread pool, and any pool would delay the process's exit until a slow
     CA has responded. If the caller is cancelled, the call goes on and its result is dropped.
     """
-    future: Future[_T] = Future()
+    future: Future[T] = Future()
 
     def run() -> None:
         if future.set_running_or_notify_cancel():

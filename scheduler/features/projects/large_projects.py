@@ -10,7 +10,7 @@ import asyncio
 import dataclasses
 import hashlib
 from collections.abc import AsyncIterator, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -38,7 +38,6 @@ from dray.views import GetProjectResponse
 
 UPLOAD_TIMEOUT_S: Final = 300.0  # per project; other uploads wait meanwhile
 _SERVICES_PER_YIELD: Final = 50  # services encoded between yields to the event loop
-M = TypeVar("M", bound=Message)
 
 
 class LargeProjectHandlers(Handlers):
@@ -157,7 +156,7 @@ def _without_environment(service: ServiceSpec) -> ServiceSpec:
     return dataclasses.replace(service, task=task)
 
 
-def split_message(message: M) -> Iterator[M]:
+def split_message[M: Message](message: M) -> Iterator[M]:
     """Split a message's lists into parts of about `PROJECT_CHUNK_BYTES`.
 
     Its other fields are in the first part. Merged, the parts are the message.

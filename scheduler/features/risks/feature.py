@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from dray.api.v1 import cluster_pb2
 from dray.cluster.notices import Notice, NoticeKind, format_notices
@@ -56,7 +56,6 @@ _PREVIEW_RISKS_MAX: Final = 10
 _CONCURRENT_PREDICTIONS_MAX: Final = 4
 _SLICE_S: Final = 0.02
 _ROUND_WAIT_MAX_S: Final = 2.0  # a round that fails does not report its end
-_T = TypeVar("_T")
 
 
 class _Prediction(NamedTuple):
@@ -190,7 +189,7 @@ class RiskHandlers(Handlers):
                     domains = {name: nodes for name, nodes in domains.items() if nodes <= used}
                 base = await self._survey(context, lambda p: p == project, domains, is_preview=True)
                 risks = await self._run(predict_risks(base))
-        except (TimeoutError, DrayError):  # the result says so
+        except TimeoutError, DrayError:  # the result says so
             return [
                 f"its risks are unknown; after deploying, run `dray cluster risks -p {project}`"
             ]
@@ -236,11 +235,11 @@ class RiskHandlers(Handlers):
         base.facts = await gather_facts(self._app, base, is_wanted, is_preview=is_preview)
         return base
 
-    async def _run(self, steps: Steps[_T]) -> _T:
+    async def _run[T](self, steps: Steps[T]) -> T:
         """Run a computation while no round does: threads share the GIL, so it would slow one."""
         clock, idle = self._environment.clock, self._environment.between_rounds
 
-        def advance() -> list[_T]:
+        def advance() -> list[T]:
             end_s = clock.monotonic_s() + _SLICE_S
             try:
                 next(steps)

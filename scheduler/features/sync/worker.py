@@ -10,7 +10,7 @@ from concurrent.futures import Executor
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.errors import DrayError
 from dray.scheduler.features.sync.core.drift import record_rollback
@@ -36,7 +36,6 @@ from dray.scheduler.store.core.records import SyncDeployment, SyncRecord
 from dray.scheduler.store.interface import Compare
 from dray.utils.backoff import Backoff
 
-_T = TypeVar("_T")
 _RETRY_INTERVAL_S: Final = 5.0  # doubles with each failure
 _POLL_BACKOFF_S_MAX: Final = 60.0
 _COMMIT_BACKOFF_S_MAX: Final = 300.0
@@ -174,12 +173,12 @@ class SyncWorker:
             "sync applied", project=sync.project, user=sync.user, commit=new.commit
         )
 
-    async def _call_git(self, sync: SyncRecord, action: Callable[[Repository], _T]) -> _T:
+    async def _call_git[T](self, sync: SyncRecord, action: Callable[[Repository], T]) -> T:
         context, cancelled = self._context, threading.Event()
         user = authorize_sync(self._environment.mirror.snapshot, sync)
         credentials = read_credentials(self._environment.sealer, sync)
 
-        def call() -> _T:
+        def call() -> T:
             with open_repository(
                 sync.spec,
                 credentials,

@@ -23,7 +23,7 @@ class BundleStore(BundleDirectory):
         super().__init__(directory)
         self._packing = asyncio.Semaphore(2)  # each takes a core and 80 MB
 
-    async def pack_installed(self, version: str, architecture: str) -> AsyncGenerator[bytes, None]:
+    async def pack_installed(self, version: str, architecture: str) -> AsyncGenerator[bytes]:
         """Yield an archive of a release that is installed beside the running one.
 
         Raises:

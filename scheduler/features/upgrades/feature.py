@@ -199,7 +199,7 @@ class UpgradeService(Handlers):
         return HandlerResult(GetUpgradeResponse(upgrade=upgrade, nodes=tuple(nodes)), state)
 
 
-async def _read_chunks(requests: AsyncIterator[Any]) -> AsyncGenerator[bytes, None]:
+async def _read_chunks(requests: AsyncIterator[Any]) -> AsyncGenerator[bytes]:
     async for request in requests:
         yield request.archive
 

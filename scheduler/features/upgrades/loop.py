@@ -151,7 +151,7 @@ class UpgradeLoop:
             async with asyncio.timeout(ETCD_TIMEOUT_S):
                 status = await self._environment.store_status()
                 members = await self._list_members() if self._environment.has_managed_etcd else None
-        except (DrayError, TimeoutError):  # their state is unknown until the next poll
+        except DrayError, TimeoutError:  # their state is unknown until the next poll
             return ()
         servers = {
             server.address: EtcdFacts(

@@ -72,7 +72,7 @@ class BundleSpread:
             )
 
 
-async def _read_in_pieces(store: BundleStore, sha256: str) -> AsyncGenerator[bytes, None]:
+async def _read_in_pieces(store: BundleStore, sha256: str) -> AsyncGenerator[bytes]:
     async with contextlib.aclosing(store.read(sha256)) as chunks:
         async for chunk in chunks:
             for start in range(0, len(chunk), CHUNK_BYTES_MAX):

@@ -141,7 +141,7 @@ class Attempt:
                 await term.commit_pins(
                     build_pins, keys[0].project, services, fenced_node=fenced_node
                 )
-            except (AmbiguousWrite, DeadlineExceeded, Unavailable):
+            except AmbiguousWrite, DeadlineExceeded, Unavailable:
                 # Retried until the store responds or the term ends.
                 await term.clock.sleep(_STORE_RETRY_INTERVAL_S)
             else:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dray.access.identity import parse_user_name
 from dray.access.token import Token
@@ -39,7 +39,6 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.web_records import WebRecord
 from dray.views import GetWebSessionResponse, StartWebLoginResponse, WebMapping, WebProvider
 
-_T = TypeVar("_T")
 _PROVIDER_CALLS_MAX: Final = 3  # at a time; anybody can cause them, and each holds a thread
 _BROWSER_SECRET_CHARS: Final = range(32, 129)
 _CODE_CHARS_MAX: Final = 8_192
@@ -176,7 +175,7 @@ class WebHandlers(Handlers):
             raise InvalidRequest("this login was not started in this browser tab", hint="try again")
         return web
 
-    async def _call_provider(self, call: Callable[[], _T]) -> _T:
+    async def _call_provider[T](self, call: Callable[[], T]) -> T:
         """Run a blocking call in a thread, which counts until it ends."""
         if len(self._provider_calls) >= _PROVIDER_CALLS_MAX:
             raise ResourceExhausted("too many logins wait for the provider", retryable=True)

@@ -77,7 +77,7 @@ def _is_refused(web: WebRecord, metadata: dict[str, Any], scopes: Sequence[str])
     try:
         target = fetch_redirect(url, timeout_s=_PROBE_TIMEOUT_S, ca=web.provider.issuer_ca)
         return parse_qs(urlsplit(target).query).get("error") == ["invalid_scope"]
-    except (Unavailable, ValueError):  # only browsers must reach this endpoint
+    except Unavailable, ValueError:  # only browsers must reach this endpoint
         return False
 
 

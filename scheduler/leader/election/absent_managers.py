@@ -200,7 +200,7 @@ def _read_known_managers(path: Path) -> dict[HostPort, int]:
     try:
         stored = json.loads(path.read_bytes())
         return {parse_host_port(text): int(generation) for text, generation in stored.items()}
-    except (OSError, ValueError, TypeError, AttributeError, InvalidRequest):
+    except OSError, ValueError, TypeError, AttributeError, InvalidRequest:
         # A missing or damaged file counts as none.
         return {}
 

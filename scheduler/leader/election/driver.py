@@ -66,7 +66,6 @@ from dray.scheduler.store.interface import (
     Txn,
 )
 from dray.scheduler.store.mirror import StoreCache
-from dray.utils.timeouts import cleanup_timeout
 
 QUEUED_EVENTS_MAX: Final = (
     1_000  # unhandled events; further external reports are dropped, and repeated later
@@ -427,7 +426,7 @@ class Election:
         effects += self._state_machine.handle(TermEnded(), now_s)
         leases = [effect.lease for effect in effects if isinstance(effect, RevokeLease)]
         try:
-            async with cleanup_timeout(REVOKE_TIMEOUT_S):
+            async with asyncio.timeout(REVOKE_TIMEOUT_S):
                 for lease in filter(None, (self._state_machine.stored_sole_lease, *leases)):
                     await self._store.revoke_lease(lease)
         except (DrayError, TimeoutError) as error:

@@ -100,7 +100,7 @@ async def _is_refusing_connections(address: str, clock: Clock) -> bool:
             await _connect_until_closed(endpoint)
         except ConnectionRefusedError:
             refusals += 1
-        except (OSError, TimeoutError):  # only a refusal proves that it has exited
+        except OSError, TimeoutError:  # only a refusal proves that it has exited
             await clock.sleep(INCONCLUSIVE_PROBE_DELAY_S)
             return False
         else:

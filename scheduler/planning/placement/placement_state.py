@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from dray.model import PackingPolicy, ServiceKey, ServiceSpec
 from dray.names import NodeId
@@ -93,20 +93,19 @@ RUNNING_TO_NEW_TASKS_RATIO_MIN: Final = 8
 """A round with at most 1/N as many new tasks as running ones scores by the running task mix."""
 
 _CAPACITY_CACHE_KEY: Final = "board"  # key of the capacity columns in the view cache
-_Key = TypeVar("_Key", bound=Hashable)
 
 
-class TaskCountsByRow(Generic[_Key]):
+class TaskCountsByRow[Key: Hashable]:
     """Numbers of tasks by a key and row, starting from a view's; copied on first use."""
 
-    def __init__(self, base: Mapping[_Key, TaskCountsByNode], rows: Mapping[NodeId, int]) -> None:
+    def __init__(self, base: Mapping[Key, TaskCountsByNode], rows: Mapping[NodeId, int]) -> None:
         """Begin with the view's counts."""
         self._initial_counts = base
         self._rows = rows
-        self._counts: dict[_Key, dict[int, int]] = {}
-        self._deferred_additions: dict[_Key, list[tuple[int, int]]] = {}  # added on first use
+        self._counts: dict[Key, dict[int, int]] = {}
+        self._deferred_additions: dict[Key, list[tuple[int, int]]] = {}  # added on first use
 
-    def __getitem__(self, key: _Key) -> dict[int, int]:
+    def __getitem__(self, key: Key) -> dict[int, int]:
         """Return the counts by row; zero counts are absent."""
         counts = self._counts.get(key)
         if counts is None:
@@ -116,18 +115,18 @@ class TaskCountsByRow(Generic[_Key]):
                 self.add(key, row, count)
         return counts
 
-    def count_upper_bound(self, key: _Key) -> int:
+    def count_upper_bound(self, key: Key) -> int:
         """Return an upper bound of the counts of a key on any row."""
         if key in self._counts:
             return max(self._counts[key].values(), default=0)
         added = sum(max(count, 0) for _, count in self._deferred_additions.get(key, ()))
         return max(self._initial_counts.get(key, {}).values(), default=0) + added
 
-    def all_keys(self) -> Iterable[_Key]:
+    def all_keys(self) -> Iterable[Key]:
         """Return all keys that have or had a count, in no order."""
         return self._initial_counts.keys() | self._counts.keys() | self._deferred_additions.keys()
 
-    def add(self, key: _Key, row: int, count: int) -> None:
+    def add(self, key: Key, row: int, count: int) -> None:
         """Add to a count."""
         counts = self._counts.get(key)
         if counts is None:

@@ -10,7 +10,7 @@ import enum
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from typing import Final, Generic, TypeVar, assert_never
+from typing import Final, assert_never
 
 from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
 from dray.scheduler.planning.placement.preempt import EvictionAllowance
@@ -21,8 +21,6 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import list_down_members
 
 _REBALANCED_FRACTION: Final = 0.25  # of the replicas at a time, unless the service sets a limit
-
-_Slot = TypeVar("_Slot")
 
 
 class Disruption(enum.Enum):
@@ -50,10 +48,10 @@ def get_limit(spec: ServiceSpec, disruption: Disruption, *, is_member: bool = Fa
             assert_never(disruption)
 
 
-class DisruptionBudget(Generic[_Slot]):
+class DisruptionBudget[Slot]:
     """A limit (None: there is none), and the slots that count against it."""
 
-    def __init__(self, limit: int | None, disrupted: Iterable[_Slot] = ()) -> None:
+    def __init__(self, limit: int | None, disrupted: Iterable[Slot] = ()) -> None:
         """Start with the slots that are already disrupted."""
         self.limit, self.disrupted = limit, set(disrupted)
 
@@ -62,11 +60,11 @@ class DisruptionBudget(Generic[_Slot]):
         """How many further slots may be disrupted."""
         return math.inf if self.limit is None else max(0, self.limit - len(self.disrupted))
 
-    def can_spare(self, slot: _Slot) -> bool:
+    def can_spare(self, slot: Slot) -> bool:
         """Return whether fewer other slots than the limit are disrupted."""
         return self.limit is None or len(self.disrupted) - (slot in self.disrupted) < self.limit
 
-    def claim(self, slot: _Slot) -> bool:
+    def claim(self, slot: Slot) -> bool:
         """Count a slot as disrupted if it can be spared, and return whether it can."""
         if is_spare := self.can_spare(slot):
             self.disrupted.add(slot)

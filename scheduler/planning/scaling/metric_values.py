@@ -40,7 +40,7 @@ def parse_prometheus_response(body: bytes) -> MetricValue:
                 )
             result = result[0]["value"]
         return _parse_number(str(result[1]))
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return MetricValue(problem="the response is not a number from Prometheus")
 
 

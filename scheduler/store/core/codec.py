@@ -9,7 +9,7 @@ it as something that exists and is unknown.
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Final, Protocol, TypeAlias, TypeVar
+from typing import Any, ClassVar, Final, Protocol, TypeAlias
 
 from dray.convert import from_bytes, register, to_bytes
 from dray.errors import InvalidRequest
@@ -35,8 +35,6 @@ class _Record(Protocol):
 
 StoredValue: TypeAlias = _Record | str
 """An instance of the `record_class` of a `KeyKind`."""
-
-_StoredT = TypeVar("_StoredT")
 
 
 def encode(value: StoredValue) -> bytes:
@@ -64,7 +62,7 @@ def decode(item: Item) -> tuple[ParsedKey, StoredValue] | None:
     return None if key is None else (key, decode_as(item, key.kind.record_class))
 
 
-def decode_as(item: Item, cls: type[_StoredT]) -> _StoredT:
+def decode_as[StoredT](item: Item, cls: type[StoredT]) -> StoredT:
     """Return the value of an item.
 
     Args:

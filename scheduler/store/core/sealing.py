@@ -14,7 +14,7 @@ import dataclasses
 import hashlib
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeAlias, TypeVar, assert_never
+from typing import Any, Final, TypeAlias, assert_never
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -43,7 +43,6 @@ SealedRecord: TypeAlias = (
     | WebRecord
     | DnsZoneRecord
 )
-_Sealed = TypeVar("_Sealed", bound=SealedRecord)
 
 
 def key_number(key: bytes) -> int:
@@ -128,7 +127,7 @@ class Sealer:
                 f"{name} was changed in the store", hint="deploy the project again"
             ) from error
 
-    def seal(self, record: _Sealed) -> _Sealed:
+    def seal[Sealed: SealedRecord](self, record: Sealed) -> Sealed:
         """Encrypt the secret of a record for storage; configs stay unencrypted."""
         if isinstance(record, ContentRecord) and record.ref.kind is ContentKind.CONFIG:
             return dataclasses.replace(record, sealed_by=0)
@@ -140,7 +139,7 @@ class Sealer:
             changes["history"], _ = sealer.seal_bytes(record.history, _HISTORY_PREFIX + bound_to)
         return dataclasses.replace(record, **changes)
 
-    def unseal(self, record: _Sealed) -> _Sealed:
+    def unseal[Sealed: SealedRecord](self, record: Sealed) -> Sealed:
         """Decrypt the secret of a stored record.
 
         Raises:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from dray.addresses import ADDRESSES_MAX, HostPort
 from dray.cluster.mesh import parse_public_addresses
@@ -71,8 +70,6 @@ from dray.views import (
     Upgrade,
     User,
 )
-
-_Key = TypeVar("_Key")
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -272,7 +269,7 @@ class IndexKey:
         return isinstance(other, IndexKey) and other._ids == self._ids
 
 
-def differing_keys(before: Mapping[_Key, object], after: Mapping[_Key, object]) -> list[_Key]:
+def differing_keys[Key](before: Mapping[Key, object], after: Mapping[Key, object]) -> list[Key]:
     """Return the keys whose values are not the same object in two snapshots' mappings.
 
     Snapshots share what did not change between them.

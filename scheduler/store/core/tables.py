@@ -296,7 +296,8 @@ class StoreTables:
         if self._cached_snapshot is not None and self._cached_snapshot.revision == revision:
             return self._cached_snapshot
         self._tables_shared_with_snapshot = set(_TABLE_NAMES)
-        self._cached_snapshot = Snapshot(revision=revision, **(self._singles | self._tables))
+        fields: dict[str, Any] = self._singles | self._tables
+        self._cached_snapshot = Snapshot(revision=revision, **fields)
         return self._cached_snapshot
 
     def _record_mod_revision(self, change: DecodedChange) -> None:

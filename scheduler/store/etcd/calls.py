@@ -14,7 +14,7 @@ import itertools
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import grpc
 from google.protobuf.message import Message
@@ -33,10 +33,6 @@ from dray.scheduler.store.etcd.messages import FailureKind, classify_failure, re
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import ETCD_PINGS, Tls, client_channel
 from dray.utils.grpc_text import describe_grpc_failure
-
-Q = TypeVar("Q", bound=Message)
-A = TypeVar("A", bound=Message)
-T = TypeVar("T")
 
 # The largest response is to a conflict: 128 compared keys of at most 1.5 MiB each.
 RESPONSE_BYTES_MAX: Final = 256 * 1_048_576
@@ -94,7 +90,7 @@ class EtcdTimeouts:
 
 
 @dataclass(frozen=True, slots=True)
-class EtcdMethod(Generic[Q, A]):
+class EtcdMethod[Q: Message, A: Message]:
     """One method of etcd's API.
 
     Attributes:
@@ -185,7 +181,7 @@ class EtcdEndpoint:
         except grpc.aio.UsageError as err:
             raise NotApplied(f"{self.address}: the store was closed") from err
 
-    async def call_unary(
+    async def call_unary[Q: Message, A: Message](
         self, method: EtcdMethod[Q, A], request: Q, timeout_s: float, *, needs_leader: bool = True
     ) -> A:
         """Make one attempt at one call; with `needs_leader` it fails at once when there is none.
@@ -202,7 +198,7 @@ class EtcdEndpoint:
         response: A = await call(request, timeout=timeout_s, metadata=metadata)
         return response
 
-    def open_bidi_stream(
+    def open_bidi_stream[Q: Message, A: Message](
         self, method: EtcdMethod[Q, A], timeout_s: float | None = None
     ) -> grpc.aio.StreamStreamCall[Q, A]:
         """Open a bidirectional stream, without a timeout unless one is given."""
@@ -213,7 +209,7 @@ class EtcdEndpoint:
         )
         return call(timeout=timeout_s, metadata=self._build_metadata(needs_leader=True))
 
-    def call_server_streaming(
+    def call_server_streaming[Q: Message, A: Message](
         self, method: EtcdMethod[Q, A], request: Q
     ) -> grpc.aio.UnaryStreamCall[Q, A]:
         """Make a server-streaming call, without a timeout."""
@@ -331,7 +327,9 @@ class EtcdEndpointPool:
                 async with asyncio.timeout(pause_s):
                     await self._closed.wait()
 
-    async def call_unary(self, method: EtcdMethod[Q, A], request: Q, effect: CallEffect) -> A:
+    async def call_unary[Q: Message, A: Message](
+        self, method: EtcdMethod[Q, A], request: Q, effect: CallEffect
+    ) -> A:
         """Call a method at one server after another; raises what `call_with_failover` raises."""
         attempt_counter = itertools.count()
 
@@ -341,7 +339,7 @@ class EtcdEndpointPool:
 
         return await self.call_with_failover(attempt, what=method.path, effect=effect)
 
-    async def call_one_server(
+    async def call_one_server[Q: Message, A: Message](
         self, endpoint: EtcdEndpoint, method: EtcdMethod[Q, A], request: Q, timeout_s: float
     ) -> A:
         """Make one attempt at a call that concerns this server itself.
@@ -369,7 +367,7 @@ class EtcdEndpointPool:
             case CallEffect.NON_IDEMPOTENT_WRITE:
                 return self.timeouts.write_s
 
-    async def call_with_failover(
+    async def call_with_failover[T](
         self,
         attempt: Callable[[EtcdEndpoint, float], Awaitable[T]],
         *,
@@ -424,7 +422,7 @@ class EtcdEndpointPool:
                     raise _final_error(what, effect, failures, err, is_lost=is_lost) from err
                 await self.sleep_unless_closed(pause_s)
 
-    async def _run_attempt(
+    async def _run_attempt[T](
         self,
         attempt: Callable[[EtcdEndpoint, float], Awaitable[T]],
         endpoint: EtcdEndpoint,

@@ -70,7 +70,7 @@ async def fetch_current_members_status(store: EtcdStore, first: HostPort) -> Sto
     try:
         async with asyncio.timeout(_LIST_TIMEOUT_S):
             addresses = voting_member_addresses(await store.members(), first)
-    except (DrayError, TimeoutError):  # the known members are still worth reporting
+    except DrayError, TimeoutError:  # the known members are still worth reporting
         return status
     if not addresses or [*map(str, addresses)] == [member.address for member in status.members]:
         return status

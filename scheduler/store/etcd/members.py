@@ -10,7 +10,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.addresses import HostPort, parse_service_url
 from dray.clock import SystemClock
@@ -29,8 +29,6 @@ from dray.scheduler.store.etcd.messages import UNHEALTHY_CLUSTER_MESSAGE
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
 from dray.utils.polling import poll
-
-_T = TypeVar("_T")
 
 _MEMBER_LIST_METHOD: Final[EtcdMethod[pb.MemberListRequest, pb.MemberListResponse]] = EtcdMethod(
     "/etcdserverpb.Cluster/MemberList", pb.MemberListResponse
@@ -321,9 +319,9 @@ class EtcdMembershipClient:
         return True
 
 
-async def _retry_on_transient_error(
-    attempt: Callable[[], Awaitable[_T]], wait_s: float, *messages: str
-) -> _T:
+async def _retry_on_transient_error[T](
+    attempt: Callable[[], Awaitable[T]], wait_s: float, *messages: str
+) -> T:
     """Retry while etcd rejects an attempt with one of these messages.
 
     Raises:

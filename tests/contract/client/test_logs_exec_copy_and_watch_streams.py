@@ -284,7 +284,7 @@ async def test_followed_logs_request_only_the_tail_from_a_node_that_connects_lat
         assert {asked.logs for _, asked in relays.opened} == {as_nodes_get_it(made, query)}
 
 
-async def _followed(client: Client) -> AsyncGenerator[LogLine, None]:
+async def _followed(client: Client) -> AsyncGenerator[LogLine]:
     async for reply in client.stream_logs(LogQuery("shop", follow=True)):
         for line in reply.lines:
             yield line

@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 import pytest
 from hypothesis import given, settings
@@ -31,8 +31,6 @@ from dray.scheduler.store.interface import (
 )
 from tests.contract.store.store_harness import EtcdRig, MemoryRig, Rig, commit, until
 from tests.lab.etcd import EtcdCluster
-
-T = TypeVar("T")
 
 NAMES = ("a", "a/", "b", "c")
 LEASE_S = 600
@@ -153,7 +151,7 @@ def _compare(rig: Rig, items: dict[str, Item], check: Check) -> Compare:
     return Compare(rig.key(check.name), check.field, StoreRevision(revision))
 
 
-def _told(rig: Rig, base: StoreRevision, leases: Sequence[LeaseId], answer: T) -> T | Item:
+def _told[T](rig: Rig, base: StoreRevision, leases: Sequence[LeaseId], answer: T) -> T | Item:
     """Return an answer with names for keys, numbers for leases, and revisions counted from 0."""
     if isinstance(answer, Item):
         return Item(

@@ -19,7 +19,6 @@ ASKED: Final = (
     ("etcd", "--version"),
     ("ip", "-V"),
     ("nft", "--version"),
-    ("python3", "--version"),
 )
 MOVING: Final = "sid"  # a page cannot follow it by the day: it names the oldest versions seen
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import dray
 
-IGNORED = ("dray", "compression", "_typeshed")  # the second only from Python 3.14
+IGNORED = ("dray", "_typeshed")
 
 
 def list_names(source):

@@ -14,15 +14,13 @@ VERSIONS = "import sys, grpc, dray.node.agent; print('%d.%d' % sys.version_info[
 
 @pytest.mark.timeout(600)  # the first run on a machine makes the roots
 def test_each_host_runs_the_programs_of_its_release(lab_factory: LabFactory) -> None:
-    """Engine, tools and Python are the release's; its disk and its containers are its own."""
+    """Engine and tools are the release's; its disk and its containers are its own."""
     lab = lab_factory(2, releases=("bookworm", "trixie"), engines=({}, {"debug": True}))
     old, new = lab.hosts
     versions = [host.docker.version()["Version"].rpartition(".")[0] for host in lab.hosts]
     assert versions == ["20.10", "26.1"]
-    assert [_python(host.exec([sys.executable, "-c", VERSIONS]).stdout) for host in lab.hosts] == [
-        (3, 11),
-        (3, 13),
-    ]
+    for host in lab.hosts:
+        assert _python(host.exec([sys.executable, "-c", VERSIONS]).stdout) == (3, 15)
     assert "nf_tables" in old.exec(["iptables", "-V"]).stdout
     assert [host.docker.info()["Debug"] for host in lab.hosts] == [False, True]
     new.exec(["sh", "-c", "echo kept > /srv/mine; echo kept > /etc/mine"])
@@ -46,7 +44,7 @@ def test_a_host_is_upgraded_while_its_containers_run(lab_factory: LabFactory) ->
     assert container.attrs["State"]["StartedAt"] == started
     assert container.exec_run(["true"]).exit_code == 0
     container.remove(force=True)
-    assert _python(host.exec([sys.executable, "-c", VERSIONS]).stdout) == (3, 13)
+    assert _python(host.exec([sys.executable, "-c", VERSIONS]).stdout) == (3, 15)
 
 
 def test_a_release_root_is_built_once_and_a_partial_build_is_discarded(

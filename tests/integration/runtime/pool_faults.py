@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import fcntl
+import inspect
 import os
 import struct
 from pathlib import Path
@@ -61,7 +61,7 @@ class Crashes:
             await step(*arguments, **options)
             count()
 
-        return run if asyncio.iscoroutinefunction(step) else run_blocking
+        return run if inspect.iscoroutinefunction(step) else run_blocking
 
     async def interrupt(self, node: Node, step: int, command) -> bool:
         """Return whether a command was interrupted; then start a task, as a new daemon would."""

@@ -9,7 +9,6 @@ import os
 import subprocess
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 from dray.addresses import parse_service_url
 from dray.errors import DrayError
@@ -23,8 +22,6 @@ from dray.tls import Tls
 from tests.integration.store.etcd_host import StoreMachine
 from tests.lab import releases
 from tests.lab.wait import wait_for
-
-T = TypeVar("T")
 
 QUICK = EtcdTimeouts(call_s=2.0, attempt_s=1.0, write_s=2.0, all_unreachable_s=1.0, connect_s=1.0)
 
@@ -45,7 +42,7 @@ def write(machine: StoreMachine, key: str, tls: Tls | None = None) -> bool:
     return False
 
 
-def ask(machine: StoreMachine, question: Callable[[EtcdMembershipClient], Awaitable[T]]) -> T:
+def ask[T](machine: StoreMachine, question: Callable[[EtcdMembershipClient], Awaitable[T]]) -> T:
     """Ask one machine's etcd about the members."""
     tls = machine.tls
 

@@ -142,7 +142,7 @@ def accepts(machine: StoreMachine, port: int, shown: Path, trusted: Path) -> boo
             context.wrap_socket(plain, server_hostname=machine.address),
         ):
             return True
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return False
 
 

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc
 import pytest
@@ -41,8 +41,6 @@ from tests.lab.etcd import EtcdCluster
 from tests.support.builders import a_snapshot
 from tests.support.servers.scheduler import Schedulers, init_cluster
 
-T = TypeVar("T")
-
 PREFIX: Final = "/integration/"
 SOON_S: Final = 20.0  # far above every bound: a hang, not a slow machine
 SILENT_CALL_S: Final = 5.0  # between write_s = 3 and call_s = 7
@@ -63,7 +61,7 @@ async def client(cluster: EtcdCluster, first: int = 0) -> AsyncIterator[EtcdStor
         await store.close()
 
 
-async def away(function: Callable[..., T], *arguments: object) -> T:
+async def away[T](function: Callable[..., T], *arguments: object) -> T:
     """Run what blocks (signals, processes) in a thread."""
     return await asyncio.to_thread(function, *arguments)
 
@@ -425,7 +423,7 @@ async def test_without_quorum_reads_fail_in_time_and_the_status_reports_no_leade
                     try:
                         await put(store, key)
                         break
-                    except (AmbiguousWrite, Unavailable):
+                    except AmbiguousWrite, Unavailable:
                         await asyncio.sleep(0.1)
                 assert (await waiting).revision > start
 

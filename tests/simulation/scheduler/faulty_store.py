@@ -11,7 +11,6 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import TypeVar
 
 from dray.errors import AmbiguousWrite, Unavailable
 from dray.model import StoreRevision
@@ -31,7 +30,6 @@ from tests.support.fakes.store import MemoryData, MemoryStore
 
 __all__ = ["Gate", "SimStore", "Way"]
 
-_T = TypeVar("_T")
 _ASSIGNMENTS = prefix_of(KeyKind.ASSIGNMENT)
 
 
@@ -177,7 +175,7 @@ class SimStore:
         """End all watches."""
         await self._inner.close()
 
-    async def _call(self, call: Callable[[], Awaitable[_T]]) -> _T:
+    async def _call[T](self, call: Callable[[], Awaitable[T]]) -> T:
         await self._go()
         answer = await call()
         if not await self._come_back():

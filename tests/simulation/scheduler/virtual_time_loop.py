@@ -11,11 +11,10 @@ import asyncio
 import selectors
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 __all__ = ["UNIX_AT_START_S", "InlineExecutor", "LoopClock", "VirtualLoop", "run_virtual"]
 
-_T = TypeVar("_T")
 UNIX_AT_START_S = 1_700_000_000.0
 TURN_S = 1e-9  # the least that a turn lasts: asyncio calls a timer that is due sooner, too
 
@@ -114,9 +113,9 @@ class LoopClock:
 class InlineExecutor(ThreadPoolExecutor):
     """An executor without threads: what is submitted is done at once."""
 
-    def submit(self, call: Callable[..., _T], /, *args: Any, **kwargs: Any) -> Future[_T]:
+    def submit[T](self, call: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Do it now."""
-        future: Future[_T] = Future()
+        future: Future[T] = Future()
         try:
             future.set_result(call(*args, **kwargs))
         except BaseException as error:
@@ -126,7 +125,7 @@ class InlineExecutor(ThreadPoolExecutor):
         return future
 
 
-def run_virtual(main: Callable[[VirtualLoop], Coroutine[Any, Any, _T]]) -> _T:
+def run_virtual[T](main: Callable[[VirtualLoop], Coroutine[Any, Any, T]]) -> T:
     """Run a coroutine to its end in a loop of its own, from 0 seconds."""
     loop = VirtualLoop()
     asyncio.set_event_loop(loop)

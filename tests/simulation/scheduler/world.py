@@ -11,7 +11,7 @@ import functools
 import random
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from dray.model import (
     Availability,
@@ -51,7 +51,6 @@ from tests.support.fakes.store import MemoryData
 
 __all__ = ["SchedulerWorld", "broken_in", "world_of"]
 
-_Stored = TypeVar("_Stored", bound=StoredValue)
 FAULTS_FROM_S = 8.0
 FAULTS_UNTIL_S = 30.0
 QUIET_LIMIT_S = 90.0  # everything must be as asked by then; usually it takes 20 s
@@ -129,7 +128,7 @@ class SchedulerWorld:
             return None
         return Epoch(self.decoded(item, LeaderRecord).generation, item.create_revision)
 
-    def decoded(self, item: Item, kind: type[_Stored]) -> _Stored:
+    def decoded[Stored: StoredValue](self, item: Item, kind: type[Stored]) -> Stored:
         """Return a stored value; each is decoded once."""
         at = (item.key, item.mod_revision)
         if at not in self._decoded:

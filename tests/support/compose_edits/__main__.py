@@ -49,13 +49,13 @@ def main() -> int:
     return 1 if wrong else 0
 
 
-def _simulation(seed: int) -> Generator[Outcome, None, None]:
+def _simulation(seed: int) -> Generator[Outcome]:
     while True:
         yield run_edits(seed, EDITS_OF_ONE)
         seed += 1
 
 
-def _engine(seed: int) -> Generator[Outcome, None, None]:
+def _engine(seed: int) -> Generator[Outcome]:
     from tests.e2e.cluster import cluster_on
     from tests.lab import Lab
     from tests.lab.etcd import EtcdCluster

@@ -83,7 +83,8 @@ class FakeIssuer(http.server.HTTPServer):
         claims = {"iss": self.url, "aud": audience, "exp": SystemClock().unix_s() + 300}
         key, algorithm = signer or (get_signing_key(key_id), "RS256")
         headers = {"kid": key_id, "jku": f"{self.url}/from-the-token"}
-        return jwt.encode(claims | job | changes, key, algorithm, headers)
+        bound = None if key is None else jwt.Key.load(key, algorithm)
+        return jwt.encode(claims | job | changes, bound, algorithm, headers)
 
 
 class _Handler(http.server.BaseHTTPRequestHandler):

@@ -57,7 +57,7 @@ class EngineDouble:
             tasks.add(task)
             try:
                 await self._answer(reader, writer)
-            except (OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
+            except OSError, asyncio.IncompleteReadError, asyncio.CancelledError:
                 pass
             finally:
                 tasks.discard(task)

@@ -1,6 +1,6 @@
 """A pytest plugin that keeps coverage measurement away from work that it only slows down.
 
-On Python 3.11, tracing triples the time of code that runs many lines. Tests with the mark
+Tracing slows down code that runs many lines. Tests with the mark
 `unmeasured` repeat, on large inputs, lines that other tests run once.
 """
 

@@ -28,7 +28,7 @@ class Breaking:
         self._lines = lines
         self.asked: list[LogQuery] = []
 
-    async def stream_logs(self, query: LogQuery) -> AsyncGenerator[StreamLogsResponse, None]:
+    async def stream_logs(self, query: LogQuery) -> AsyncGenerator[StreamLogsResponse]:
         """Note what is asked for."""
         self.asked.append(query)
         if len(self.asked) == 2:

@@ -39,7 +39,7 @@ class EngineWithEvents:
     async def request(self, *_: str) -> None:
         """Answer."""
 
-    async def stream_lines(self, _: str) -> AsyncGenerator[bytes, None]:
+    async def stream_lines(self, _: str) -> AsyncGenerator[bytes]:
         """Tell of it, and go on."""
         yield b"of the engine\n"
         await asyncio.Event().wait()
@@ -63,7 +63,7 @@ class ClusterThatRefuses:
         """There are none."""
         return SimpleNamespace(nodes=())
 
-    async def watch(self, *_: object, is_patient: bool) -> AsyncGenerator[Any, None]:
+    async def watch(self, *_: object, is_patient: bool) -> AsyncGenerator[Any]:
         """Tell of the event, and go on."""
         assert is_patient
         event = Event(1, 60.0, EventKind.SERVICE, EventLevel.INFO, "shop/web", "", "service scaled")

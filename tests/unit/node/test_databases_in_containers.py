@@ -230,4 +230,5 @@ def test_an_incomplete_list_of_files_says_so(engine, monkeypatch):
     engine.error = Unavailable("the engine is down")
     assert list_files(engine) == ChangedFiles(problem="the engine is down")
     monkeypatch.setattr(layers, "LIST_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(engine, "list_changed_paths", lambda _: asyncio.Event().wait())
     assert "could not be read within" in list_files(engine).problem

@@ -25,7 +25,7 @@ from tests.upstream.bundle.build_and_install import (
 
 pytestmark = pytest.mark.timeout(3600)  # the first one compiles etcd and restic
 
-LIBRARY = "/opt/dray/current/lib/python3.13"
+LIBRARY = "/opt/dray/current/lib/python3.15"
 # The host's libnftables needs the host's glibc and architecture.
 NATIVE_NFT_HELPER = """
 import os, sys
@@ -66,7 +66,7 @@ def bundle(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def use_native_nft_helper(host: Host, bundle: Path) -> None:
     """Let the unchanged amd64 Python of a bundle run the process that loads libnftables."""
     file = f"{LIBRARY}/site-packages/dray/node/network/linux/nft_child.py"
-    text = NATIVE_NFT_HELPER.format(python=bundle / "bin/python3.13")
+    text = NATIVE_NFT_HELPER.format(python=bundle / "bin/python3.15")
     host.exec(["tee", file], stdin_text=text + host.exec(["cat", file]).stdout)
 
 
@@ -169,7 +169,7 @@ def test_the_bundle_runs_on_its_oldest_supported_glibc(
         host = cluster.first
         remove_python_and_etcd(host)
         cluster.run(host, bundle / "bin/dray", "install")
-        host.exec(["sh", "-c", f"cat {python} >/opt/dray/current/bin/python3.13"])
+        host.exec(["sh", "-c", f"cat {python} >/opt/dray/current/bin/python3.15"])
         assert (
             cluster.run(host, "/opt/dray/current/bin/python", "-c", load_all) == f"glibc {glibc}\n"
         )
@@ -195,16 +195,16 @@ def test_the_arm64_bundle_runs_under_emulation(
         assert "needs an arm64 host" in refusal.stderr
         host.exec(["ln", "-s", glibc / "lib/ld-linux-aarch64.so.1", "/lib/"])
         host.exec(["ln", "-s", glibc / "lib", "/lib/aarch64-linux-gnu"])
-        cluster.run(host, qemu, arm64 / "bin/python3.13", "-m", "dray.cli", "install")
+        cluster.run(host, qemu, arm64 / "bin/python3.15", "-m", "dray.cli", "install")
         # Wrappers, because binfmt_misc would change the whole machine.
         wrapper = f'#!/bin/sh\nexec {shlex.quote(str(qemu))} -0 "$0" "$0.arm64" "$@"\n'
-        for program in ("bin/python3.13", "bin/restic", "etcd/3.6/etcd"):
+        for program in ("bin/python3.15", "bin/restic", "etcd/3.6/etcd"):
             path = f"/opt/dray/current/{program}"
             script = f"mv {path} {path}.arm64 && cat >{path} && chmod 755 {path}"
             host.exec(["sh", "-c", script], stdin_text=wrapper)
         use_native_nft_helper(host, bundle)
         script = f"cat >>{LIBRARY}/socket.py && rm {LIBRARY}/__pycache__/socket.*"
-        addition = SOCKETS_FOR_QEMU.format(python=bundle / "bin/python3.13")
+        addition = SOCKETS_FOR_QEMU.format(python=bundle / "bin/python3.15")
         host.exec(["sh", "-c", script], stdin_text=addition)
         cluster.start_daemon(host)
         cluster.init()
@@ -233,5 +233,5 @@ def test_the_bundle_trusts_the_hosts_ca_certificates(lab_factory: LabFactory, bu
     ):
         host.exec(["install", "-D", "/dev/stdin", file], stdin_text=begin + end)
         assert read_trusted() == [file, "1"]
-    for name in ("bin/python3.13", "lib/libcrypto.so.3"):
+    for name in ("bin/python3.15", "lib/libcrypto.so.3"):
         assert b"_h_env_placehold" not in (bundle / name).read_bytes()

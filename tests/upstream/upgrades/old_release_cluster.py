@@ -14,6 +14,7 @@ import sys
 import tarfile
 import time
 from collections.abc import Iterator
+from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -27,11 +28,6 @@ from tests.vms import root_filesystem
 from tests.vms.network import Network
 from tests.vms.shared_kernel_machine import Contained
 from tests.vms.slow_motion_clock import Clock
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 OLD_COMMIT: Final = "6a298c4b"
 DIRECTORY: Final = Path("/var/tmp/dray-upgrades")  # noqa: S108 - for root alone
@@ -58,11 +54,11 @@ while True:
 
 
 class OldRoot(root_filesystem.PipRoot):
-    """A server with Docker, Debian's etcd, and the old commit."""
+    """A server with Docker, Debian's etcd and Python, and the old commit."""
 
     def __init__(self) -> None:
         root_filesystem.Root.__init__(
-            self, "trixie", root_filesystem.PIP_PACKAGES, OLD_COMMIT, INSTALL
+            self, "trixie", (*root_filesystem.PIP_PACKAGES, "python3-venv"), OLD_COMMIT, INSTALL
         )
 
     def _update(self) -> None:
@@ -73,7 +69,7 @@ class OldRoot(root_filesystem.PipRoot):
         checkout.mkdir(parents=True)
         archive = subprocess.check_output(["git", "archive", OLD_COMMIT], cwd=root_filesystem.TOP)
         subprocess.run(["tar", "-x", "-C", checkout], input=archive, check=True)
-        self._put_wheels()
+        self._put_wheels("python3")
         root_filesystem._run_inside(self.path, ["sh", "-ec", INSTALL])
 
 

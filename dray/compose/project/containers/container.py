@@ -156,7 +156,7 @@ def _inline_seccomp_profile(cursor: ConfigCursor) -> str:
         return ""
     try:
         return f"seccomp={json.dumps(json.loads(content), separators=(',', ':'))}"
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         cursor.report_deploy_error(f"{path} is not JSON", "write a seccomp profile")
         return ""
 

@@ -38,7 +38,7 @@ def _build_ipv4_pattern(network: IPv4Network) -> str:
 def _build_ipv6_pattern(network: IPv6Network) -> str:
     lows = network.network_address.exploded.split(":")
     highs = network.broadcast_address.exploded.split(":")
-    groups = list(map(_build_group_pattern, lows, highs))
+    groups = list(map(_build_group_pattern, lows, highs, strict=True))
     spellings = [":".join(groups)]
     # "::" stands for the groups from `start` to `end`, which must be allowed to be zero.
     for start in range(_GROUP_COUNT):

@@ -112,7 +112,7 @@ class RequestCounter:
                 weight = self._sample_weight(str(record["level"]), float(record["ts"]))
                 name, url, *details, upstream = str(record["user_id"]).split(" ")
                 status, duration_s = int(record["status"]), float(record["duration"])
-            except (ValueError, LookupError, TypeError):
+            except ValueError, LookupError, TypeError:
                 continue  # not from a route, or truncated when the file rotated
             project, _, service = name.partition("/")
             if not service:  # refused before a route was chosen

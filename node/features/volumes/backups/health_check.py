@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Collection, Coroutine, Iterable, Iterator, Mapping
 from itertools import islice
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.clock import Clock
 from dray.cluster.verification import FAILED_START_KEY
@@ -52,7 +52,6 @@ SCANNED_ENTRIES_MAX: Final = 20_000  # of a read-only directory, in the search f
 
 _SYSTEM_DIRECTORIES: Final = (Path("/dev"), Path("/proc"), Path("/run"))
 _HARMLESS_DEVICES: Final = frozenset({"/dev/null", "/dev/random", "/dev/urandom", "/dev/zero"})
-_T = TypeVar("_T")
 
 
 async def is_database_server(agent: Agent, task_id: TaskId, directories: Mapping[str, str]) -> bool:
@@ -161,13 +160,13 @@ async def remove_leftover_containers(runtime: Runtime, cluster_id: ClusterId) ->
         await runtime.remove(container.container_id)
 
 
-def _raise_if_refused(result: _T | Refused, service: str) -> _T:
+def _raise_if_refused[T](result: T | Refused, service: str) -> T:
     if isinstance(result, Refused):
         raise FailedPrecondition(f"cannot start {service} on the restored data: {result.message}")
     return result
 
 
-async def _run_to_completion(step: Coroutine[None, None, _T]) -> _T:
+async def _run_to_completion[T](step: Coroutine[None, None, T]) -> T:
     """Delay cancellation until a step has ended, so that it cannot take effect after cleanup."""
     task = asyncio.create_task(step, name="trial container")
     cancellation: asyncio.CancelledError | None = None

@@ -29,7 +29,7 @@ from collections.abc import Hashable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 from operator import attrgetter, itemgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.model import (
     FACTS_BYTES_MAX,
@@ -66,8 +66,6 @@ RECEIVED_FACT_BYTES_PER_NODE_MAX: Final = 2 * FACTS_BYTES_MAX
 MAP_SHARDS: Final = 64
 FACTS_PER_NODE_MAX: Final = 2_048  # without tombstones; as many as fit at 32 bytes each
 
-_K = TypeVar("_K", bound=Hashable)
-_V = TypeVar("_V")
 _ServiceFactsByNode = dict[NodeId, ServiceFacts]
 _GONE_STATES: Final = (MemberState.DEAD, MemberState.LEFT)
 _get_identity_and_state: Final = attrgetter("name", "address", "gossip_port", "life", "state")
@@ -280,7 +278,7 @@ def _iter_members(members: ShardedMapView[NodeId, Member]) -> Iterator[Member]:
     return chain.from_iterable(map(dict.values, members.parts))
 
 
-def _new_sharded_map() -> ShardedMap[_K, _V]:
+def _new_sharded_map[K: Hashable, V]() -> ShardedMap[K, V]:
     """Return a map for the 1,000 members that gossip is built for."""
     return ShardedMap(parts=MAP_SHARDS, number_of=hash, written_keys_max=0)
 

@@ -12,7 +12,7 @@ import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from dray.errors import InvalidRequest, NotFound, ResourceExhausted
 from dray.model import ConfigSpec, ContentKind, ContentRef, ProjectSpec, SecretSpec
@@ -27,7 +27,6 @@ _SALT_BYTES: Final = 16
 _REGISTRY_HOST_PATTERN: Final = re.compile(
     r"[A-Za-z0-9.-]{1,253}(:[0-9]{1,5})?|\[[0-9a-fA-F:]+\](:[0-9]{1,5})?"
 )
-_Entry = TypeVar("_Entry", ConfigSpec, SecretSpec)
 
 StoredContents: TypeAlias = Mapping[tuple[ContentKind, str], ContentRecord]
 """The stored contents, by kind and: key (the project's), "name:…" (other projects'), or "earlier:…"
@@ -101,9 +100,9 @@ def with_relabeled_entries(
     )
 
 
-def _relabel(
-    kind: ContentKind, requested: Sequence[_Entry], stored: Sequence[_Entry], known: StoredContents
-) -> Iterator[_Entry]:
+def _relabel[Entry: (ConfigSpec, SecretSpec)](
+    kind: ContentKind, requested: Sequence[Entry], stored: Sequence[Entry], known: StoredContents
+) -> Iterator[Entry]:
     word = kind.name.lower()
     defined = {entry.key: entry for entry in stored if not entry.external}
     for entry in requested:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.model import (
     ConfigSpec,
@@ -19,7 +19,6 @@ from dray.model import (
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
 from dray.scheduler.store.core.records import ProjectRecord
 
-_Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 # Marks a secret that was set before a file declared it. Applies keep it, since it cannot be read.
 UNDECLARED_SECRET_LABEL: Final = ("dray.undeclared", "true")
 
@@ -54,7 +53,9 @@ def merge_project_spec(
     )
 
 
-def merge_by_key(old: tuple[_Entry, ...], new: tuple[_Entry, ...]) -> tuple[_Entry, ...]:
+def merge_by_key[Entry: (NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)](
+    old: tuple[Entry, ...], new: tuple[Entry, ...]
+) -> tuple[Entry, ...]:
     """Return the entries of both, those of `new` where both have a key, sorted by key."""
     named = {entry.key for entry in new}
     kept = tuple(entry for entry in old if entry.key not in named)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import sys
 from collections.abc import Sequence
@@ -14,7 +15,6 @@ from dray.scheduler.store.core.dns_records import DnsZoneRecord
 from dray.scheduler.store.core.sealing import Sealer
 from dray.utils.processes import Worker
 from dray.utils.programs import DEVNULL
-from dray.utils.timeouts import cleanup_timeout
 
 JOB_TIMEOUT_S: Final = 60.0
 _WORKER_COMMAND: Final = (sys.executable, "-P", "-m", "dray.scheduler.features.ingress.dns.worker")
@@ -36,9 +36,9 @@ async def run_jobs(zone: DnsZoneRecord, sealer: Sealer, jobs: Sequence[Job]) -> 
             worker.stdin.write(json.dumps(request).encode())
             worker.stdin.close()
             for _ in jobs:
-                async with cleanup_timeout(JOB_TIMEOUT_S):
+                async with asyncio.timeout(JOB_TIMEOUT_S):
                     outcomes.append(Outcome(**json.loads(await worker.stdout.readline())))
-            async with cleanup_timeout(JOB_TIMEOUT_S):
+            async with asyncio.timeout(JOB_TIMEOUT_S):
                 await worker.finish()
     except TimeoutError:
         failure = f"the provider did not finish within {JOB_TIMEOUT_S:g} s"

@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dray import views
 from dray.access.identity import parse_user_name
@@ -41,8 +41,6 @@ from dray.views import ApplyComposeResponse, ApplyProjectResponse, ProjectFile
 LIST_ITEMS_MAX: Final = 2_000  # of each list in a request; they are decoded on the event loop
 _DRY_RUN_TIMEOUT_S: Final = 15.0
 _PULL_TIMEOUT_S: Final = 300.0  # then the rollout starts anyway; clients allow 400 s for the call
-
-_V = TypeVar("_V", views.ListNodesResponse, views.ListTasksResponse, views.ListRevisionsResponse)
 
 
 class ComposeDeployer(Handlers):
@@ -283,7 +281,7 @@ class SchedulerImageCalls:
 
     async def inspect_images(
         self, node: str, query: views.ImageQuery, *, project: str
-    ) -> AsyncGenerator[views.ImageInfo, None]:
+    ) -> AsyncGenerator[views.ImageInfo]:
         """Have a node look images up."""
         request = cluster_pb2.InspectImagesRequest(
             header=self.header,
@@ -296,7 +294,7 @@ class SchedulerImageCalls:
 
     async def fetch_image(
         self, node: str, image: views.ImageFetch, *, project: str
-    ) -> AsyncGenerator[views.FetchImageResponse, None]:
+    ) -> AsyncGenerator[views.FetchImageResponse]:
         """Have a node pull an image."""
         request = cluster_pb2.FetchImageRequest(
             header=self.header,
@@ -315,19 +313,21 @@ class SchedulerImageCalls:
         method = request.DESCRIPTOR.name.removesuffix("Request")
         return self.app.peers.stream_from_leader(method, request, leader)
 
-    async def _list(
+    async def _list[
+        V: (views.ListNodesResponse, views.ListTasksResponse, views.ListRevisionsResponse)
+    ](
         self,
         request: Any,
         handler: Callable[[Any], Awaitable[HandlerResult]],
-        view: type[_V],
+        view: type[V],
         field: str,
-    ) -> _V:
+    ) -> V:
         """Return all pages as one; fail without a leader, rather than leave images unpinned."""
         method = view.__name__.removesuffix("Response")
         items: Any = ()
         while True:
             if self.app.environment.is_leader:
-                page: _V = (await handler(request)).reply
+                page: V = (await handler(request)).reply
             else:
                 message = await self.app.peers.call_leader(method, request, FORWARD_TIMEOUT_S)
                 page = from_proto(message, view)

@@ -109,7 +109,7 @@ async def _exchange(worker: Worker, message: object) -> object:
         if size_bytes > _MESSAGE_BYTES_MAX:
             raise build_limit_error(f"{_MESSAGE_BYTES_MAX // 2**20} MiB when loaded")
         data = await worker.stdout.readexactly(size_bytes)
-    except (ConnectionError, asyncio.IncompleteReadError):
+    except ConnectionError, asyncio.IncompleteReadError:
         status = await worker.process.wait()
         raise InternalError(
             f"the Compose loader exited with status {status}; nothing was changed",

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import ChainMap
 from collections.abc import Generator, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, cast
 
 from dray.model import (
     GLOBAL_KINDS,
@@ -34,20 +34,19 @@ from dray.scheduler.planning.wall_clock import ObservedAttempt
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 
-_T = TypeVar("_T")
-Steps: TypeAlias = Generator[None, None, _T]
+type Steps[T] = Generator[None, None, T]
 ROUNDS_MAX: Final = 8  # preemptions, sidecars and shared volumes each take another round
 _UNSPLIT_SERVICES_MAX: Final = 50
 _PART_SERVICES_MAX: Final = 8  # a real round that begins shares the GIL with the rest of one part
 
 
-def run_steps(steps: Steps[_T]) -> _T:
+def run_steps[T](steps: Steps[T]) -> T:
     """Run a computation to its end without a pause."""
     while True:
         try:
             next(steps)
         except StopIteration as end:
-            return cast("_T", end.value)
+            return cast("T", end.value)
 
 
 class Rehearsal:

@@ -236,7 +236,7 @@ async def compare_copies(
 
 async def _read_manifest(
     relays: RelayBroker, node_id: NodeId, volume: VolumeTarget
-) -> AsyncGenerator[FileEntry, None]:
+) -> AsyncGenerator[FileEntry]:
     options = CopyOptions(TaskTarget(), CONTENT_PATH, volume=volume, is_manifest=True)
     unsupported = FailedPrecondition(
         f"{volume.node} runs an earlier release of dray, which cannot verify a copy of a volume",
@@ -247,7 +247,7 @@ async def _read_manifest(
         async with contextlib.aclosing(lines):
             try:
                 header = await anext(lines, b"")
-            except (NotFound, PeerMisbehaved):  # a node that knows manifests begins with the header
+            except NotFound, PeerMisbehaved:  # a node that knows manifests begins with the header
                 raise unsupported from None
             if header + b"\n" != MANIFEST_HEADER:
                 raise unsupported
@@ -255,7 +255,7 @@ async def _read_manifest(
                 yield FileEntry.decode(line)
 
 
-async def _split_lines(pieces: AsyncIterator[object]) -> AsyncGenerator[bytes, None]:
+async def _split_lines(pieces: AsyncIterator[object]) -> AsyncGenerator[bytes]:
     rest = b""
     async for piece in pieces:
         if not isinstance(piece, bytes) or len(rest) > _MANIFEST_LINE_BYTES_MAX:

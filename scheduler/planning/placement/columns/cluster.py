@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from dray.model import (
     GPU_MILLIS_WHOLE,
@@ -40,9 +40,6 @@ UNLIMITED: Final = 2**63 - 1  # the largest signed 64-bit integer
 _FREE_AMOUNT_MIN: Final = -(2**62)  # larger deficits are clipped; real ones are far smaller
 _PERCENT: Final = 100
 
-
-_Dtype = TypeVar("_Dtype", bound="np.generic")
-_Key = TypeVar("_Key", bound=Hashable)
 
 TaskCountsByNode: TypeAlias = Mapping[NodeId, int]
 
@@ -362,9 +359,9 @@ def _recompute_rows(
     )
 
 
-def _with_replaced_rows(
-    column: NDArray[_Dtype], rows: NDArray[np.intp], values: NDArray[_Dtype]
-) -> NDArray[_Dtype]:
+def _with_replaced_rows[Dtype: "np.generic"](
+    column: NDArray[Dtype], rows: NDArray[np.intp], values: NDArray[Dtype]
+) -> NDArray[Dtype]:
     copied = column.copy(order="K")
     copied[rows] = values
     return copied
@@ -593,8 +590,8 @@ class _TaskTotals:
             )
         return cached[0]
 
-    def _add_to_node_count(
-        self, counts: dict[_Key, TaskCountsByNode], key: _Key, node_id: NodeId, count: int
+    def _add_to_node_count[Key: Hashable](
+        self, counts: dict[Key, TaskCountsByNode], key: Key, node_id: NodeId, count: int
     ) -> None:
         """Add to one count; zero counts are removed."""
         by_node = counts.get(key)

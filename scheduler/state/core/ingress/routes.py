@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 from dray.cluster.ingress import PROXY, Acme, acme_of, is_public
 from dray.cluster.node_messages import IngressCertificate, IngressTarget
@@ -37,8 +37,6 @@ from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.revisions import find_last_equivalent
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState, RouteStatus
-
-_T = TypeVar("_T")
 
 LOCAL_ISSUER: Final = "local"
 """The issuer for non-public names: the cluster's local CA."""
@@ -334,11 +332,11 @@ def certificates_within_size_limit(keys: Iterable[IngressKey]) -> tuple[IngressC
     )
 
 
-def _take_smallest_within_bytes(
-    items: Iterable[_T], size_bytes: Callable[[_T], int], bytes_max: int
-) -> tuple[_T, ...]:
+def _take_smallest_within_bytes[T](
+    items: Iterable[T], size_bytes: Callable[[T], int], bytes_max: int
+) -> tuple[T, ...]:
     """Return as many items as fit, smallest first, so that a large one cannot crowd out others."""
-    taken: list[_T] = []
+    taken: list[T] = []
     for item in sorted(items, key=size_bytes):
         bytes_max -= size_bytes(item)
         if bytes_max < 0:

@@ -102,7 +102,7 @@ class MovedTagClient:
 
     async def inspect_images(
         self, node: str, query: ImageQuery, *, project: str
-    ) -> AsyncGenerator[ImageInfo, None]:
+    ) -> AsyncGenerator[ImageInfo]:
         """Respond for a node."""
         self.queries.append(query)
         if node in self.errors:

@@ -74,7 +74,7 @@ class Nodes:
 
     async def fetch_image(
         self, node: str, image: ImageFetch, *, project: str
-    ) -> AsyncGenerator[FetchImageResponse, None]:
+    ) -> AsyncGenerator[FetchImageResponse]:
         """Answer for a node."""
         assert project == "shop"
         self.asked.append((node, image))

@@ -87,7 +87,7 @@ class FakeClusters:
         changes = tuple(ServiceChange(name, ChangeKind.CREATED, 1) for name in names)
         return ApplyProjectResponse(services=changes)
 
-    async def watch(self, *_: object, **__: object) -> AsyncGenerator[WatchResponse, None]:
+    async def watch(self, *_: object, **__: object) -> AsyncGenerator[WatchResponse]:
         """Tell how all services are, once."""
         if self._broken_by is not None and self.log[-2:-1] == ["Swarm stops db"]:
             raise self._broken_by
@@ -118,7 +118,7 @@ class FakeClusters:
         self._running.clear()
         self.watch = self._gone  # type: ignore[method-assign]
 
-    async def _gone(self, *_: object, **__: object) -> AsyncGenerator[WatchResponse, None]:
+    async def _gone(self, *_: object, **__: object) -> AsyncGenerator[WatchResponse]:
         yield WatchResponse(is_complete=True)
 
 

@@ -12,7 +12,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from dray.names import NodeId
 from dray.scheduler.features.ingress.entry.core.candidates import Candidate, Serving, assess_nodes
@@ -26,16 +26,15 @@ FAILURES_FORGOTTEN_AFTER_S: Final = 3_600.0
 SUCCESSOR_TIMEOUT_S: Final = 15.0  # the last node waits for one whose state is unknown
 PROJECT_SETTLE_S: Final = 30.0  # names do not follow each step of an update
 UPDATE_WAIT_MAX_S: Final = 300.0  # a failing provider must not block the update of a proxy
-_Key = TypeVar("_Key")
 
 
-class _Ages(Generic[_Key]):
+class _Ages[Key]:
     """Measures for how long each key has had its value."""
 
     def __init__(self) -> None:
-        self._since_s: dict[tuple[_Key, object], float] = {}
+        self._since_s: dict[tuple[Key, object], float] = {}
 
-    def update(self, values: Mapping[_Key, object], now_s: float) -> dict[_Key, float]:
+    def update(self, values: Mapping[Key, object], now_s: float) -> dict[Key, float]:
         self._since_s = {item: self._since_s.get(item, now_s) for item in values.items()}
         return {key: now_s - since_s for (key, _), since_s in self._since_s.items()}
 
