@@ -18,7 +18,7 @@ static int read_clock(clockid_t clock, struct timespec *now) {
 
 /* Each thread reads the file at most once a second, so all threads jump in the same second. */
 static long shift_s(void) {
-    static __thread long shift, read_at;
+    static thread_local long shift, read_at;
     struct timespec now;
     read_clock(CLOCK_MONOTONIC, &now);
     if (now.tv_sec != read_at) {

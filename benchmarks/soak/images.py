@@ -52,7 +52,8 @@ def build_clock_shift() -> Path:
 
     def compile_into(directory: Path) -> None:
         output = str(directory / "clock_shift.so")
-        debian.run_here(["gcc", "-O2", "-shared", "-fPIC", "-o", output, str(source), "-ldl"])
+        flags = ("-std=gnu23", "-O2", "-shared", "-fPIC")
+        debian.run_here(["gcc", *flags, "-o", output, str(source), "-ldl"])
 
     return made_once(f"soak-clock-{_digest(source.read_text())}", compile_into) / "clock_shift.so"
 
