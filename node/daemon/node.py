@@ -50,6 +50,7 @@ from dray.node.volumes.journals.keeper import JOURNALS_DIRECTORY, JournalKeeper
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.local.mirrors import Mirrors
 from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY
+from dray.node.volumes.pool.runtime import while_replacing
 from dray.node.volumes.pool.store import ReplicaStore
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.utils.timeouts import cancel_and_wait
@@ -142,7 +143,9 @@ class Node:
         self.host_monitor = make_host_monitor(
             host, lambda: agent.container_ids, lambda: agent.tasks.states
         )
-        self.volume_transfers = VolumeTransfers(runtime, log, self.directories.host_paths.replacing)
+        self.volume_transfers = VolumeTransfers(
+            runtime, log, partial(while_replacing, host.pool, self.directories.host_paths)
+        )
         self.replicas: ReplicaStore = ReplicaStore(
             host.pool,
             runtime,

@@ -33,10 +33,13 @@ class EnginePaths:
     async def show(self, name: str, path: str) -> None:
         """Mount a pooled volume at the engine's path, such that containers can still write."""
         assert is_engine_path(name, path)
+        directory = str(self._pool.get_data_directory(name))
         async with self._locks[name]:
             if await call(is_read_only_mount, path):
+                # The engine cannot mount anything over a directory that has been deleted.
+                await call(_mount_current_data, directory, path)
                 await self._mount_briefly(name)
-            await call(_mount_current_data, str(self._pool.get_data_directory(name)), path)
+            await call(_mount_current_data, directory, path)
 
 
 def is_engine_path(name: str, path: str) -> bool:

@@ -22,7 +22,12 @@ from dray.node.runtime.docker.storage import open_volume
 from dray.node.runtime.interface import RefusalKind, Refused, Runtime, StartResult, Volume
 from dray.node.volumes.pool.blocking import call, measure_directory, run_to_end
 from dray.node.volumes.pool.changes import lock_volumes
-from dray.node.volumes.pool.engine_paths import EnginePaths, is_engine_path, is_read_only_mount
+from dray.node.volumes.pool.engine_paths import (
+    EnginePaths,
+    is_engine_path,
+    is_read_only_mount,
+    renew_mounts,
+)
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
 from dray.node.volumes.pool.host_paths import HostPaths
 from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY
@@ -283,6 +288,16 @@ async def list_unreadable_volumes(runtime: Runtime, volumes: Iterable[Volume]) -
 async def keep_showing_volumes(runtime: Runtime) -> None:
     """Keep the files of pooled volumes at the engine's paths, until cancelled."""
     await (runtime.keep_showing_volumes() if isinstance(runtime, PoolRuntime) else asyncio.Future())
+
+
+@contextlib.asynccontextmanager
+async def while_replacing(pool: Pool, host_paths: HostPaths, name: str) -> AsyncIterator[None]:
+    """Surround the exchange of a volume's directory, so that no path shows the old one after it."""
+    async with host_paths.replacing(name):
+        yield
+    if pool.is_open:
+        with log_failure(pool.log, "volume not shown at Docker's path", DrayError):
+            await call(renew_mounts, name, str(pool.get_data_directory(name)))
 
 
 def get_host_paths(runtime: Runtime, root: Path, log: Logger) -> HostPaths:

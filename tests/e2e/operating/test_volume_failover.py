@@ -125,6 +125,22 @@ def check_files_of_stopped_service(shop, host):
     shop.dray("start", "shop/db")
 
 
+def check_restore_of_stopped_service(shop, host):
+    """Docker's path shows restored files, and the service starts on them."""
+    words = "/var/lib/docker/volumes/shop_data/_data/words"
+    shop.dray("volume", "backup", "shop/data", "/run/data.tar")
+    shop.append("discarded")
+    shop.dray("stop", "shop/db")
+    shop.dray("volume", "restore", "/run/data.tar", "shop/data", "--yes")
+    assert host.exec(["cat", words]).stdout == "plain\n"
+    # This leaves what a daemon does that dies right after it has swapped the directories.
+    swap = "cp -a data new && mv data old && mv new data && rm -r old"
+    host.exec(["sh", "-c", f"cd /var/lib/dray/node/pool/mount/volumes/shop_data && {swap}"])
+    shop.dray("start", "shop/db", "--timeout", "30s")
+    shop.wait_for_words("plain")
+    shop.wait_until_armed()
+
+
 @pytest.mark.timeout(400)
 def test_a_replicated_volume_fails_over_with_its_service(lab_factory):
     """The steps of docs/guides/replication.md."""
@@ -140,6 +156,7 @@ def test_a_replicated_volume_fails_over_with_its_service(lab_factory):
         shop.wait_for_words("plain")
         assert not made.json(shop.manager, "status")["relayed_transfers"]
         check_files_of_stopped_service(shop, first)
+        check_restore_of_stopped_service(shop, first)
         check_replication_without_leader(shop, first)
 
         shop.append("drained")
@@ -161,19 +178,19 @@ def test_a_replicated_volume_fails_over_with_its_service(lab_factory):
         assert f"failed over from {second.name} to {first.name}; at most" in shop.dray("events")
 
         second.heal()
-        wait_for(lambda: "data.diverged-2" in shop.volumes(), "the writes are kept", deadline_s=60)
-        shop.dray("volume", "cp", "shop/data.diverged-2:/words", "/run/words")
+        wait_for(lambda: "data.diverged-3" in shop.volumes(), "the writes are kept", deadline_s=60)
+        shop.dray("volume", "cp", "shop/data.diverged-3:/words", "/run/words")
         assert shop.manager.exec(["tail", "-1", "/run/words"]).stdout == "diverged\n"
         wait_for(
             lambda: (
-                "kept in volume shop/data.diverged-2"
+                "kept in volume shop/data.diverged-3"
                 in " ".join(shop.dray("status", check=False).split())
             ),
             "the loss is reported",
             deadline_s=60.0,
         )
         shop.dray("volume", "dismiss", "shop/data")
-        shop.dray("volume", "rm", "shop/data.diverged-2", "-y")
+        shop.dray("volume", "rm", "shop/data.diverged-3", "-y")
 
         with block_direct_transfers(second):
             write_file(first, "relayed")
