@@ -143,9 +143,7 @@ class Node:
         self.host_monitor = make_host_monitor(
             host, lambda: agent.container_ids, lambda: agent.tasks.states
         )
-        self.volume_transfers = VolumeTransfers(
-            runtime, log, partial(while_replacing, host.pool, self.directories.host_paths)
-        )
+        self.volume_transfers = self._make_volume_transfers()
         self.replicas: ReplicaStore = ReplicaStore(
             host.pool,
             runtime,
@@ -168,6 +166,10 @@ class Node:
     def dns_address(self) -> HostPort:
         """The name server's address for containers: the node's own on its bridge."""
         return HostPort(gateway_address_of(self.config.record.subnet), DNS_PORT)
+
+    def _make_volume_transfers(self) -> VolumeTransfers:
+        while_swapping = partial(while_replacing, self.host.pool, self.directories.host_paths)
+        return VolumeTransfers(self.runtime, self.log, while_swapping)
 
     def _make_gossip(self) -> GossipService:
         settings, identity = self.settings, self.identity
