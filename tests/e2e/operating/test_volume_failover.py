@@ -131,7 +131,9 @@ def check_restore_of_stopped_service(shop, host):
     shop.dray("volume", "backup", "shop/data", "/run/data.tar")
     shop.append("discarded")
     shop.dray("stop", "shop/db")
-    shop.dray("volume", "restore", "/run/data.tar", "shop/data", "--yes")
+    restore = [*shop.made.program, "volume", "restore", "data.tar", "shop/data", "--yes"]
+    # It saves the present data in its working directory.
+    shop.manager.exec(restore, environment={"HOME": "/run"}, cwd="/run")
     assert host.exec(["cat", words]).stdout == "plain\n"
     # This leaves what a daemon does that dies right after it has swapped the directories.
     swap = "cp -a data new && mv data old && mv new data && rm -r old"
