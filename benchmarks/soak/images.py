@@ -52,7 +52,8 @@ def build_clock_shift() -> Path:
 
     def compile_into(directory: Path) -> None:
         output = str(directory / "clock_shift.so")
-        flags = ("-std=gnu23", "-O2", "-shared", "-fPIC")
+        # C23, under the name that the GCC 13 of GitHub's runners knows too.
+        flags = ("-std=gnu2x", "-O2", "-shared", "-fPIC")
         debian.run_here(["gcc", *flags, "-o", output, str(source), "-ldl"])
 
     return made_once(f"soak-clock-{_digest(source.read_text())}", compile_into) / "clock_shift.so"
