@@ -186,7 +186,7 @@ find_python() {
   local name
   for name in ${DRAY_PYTHON:+"$DRAY_PYTHON"} "${PYTHONS[@]}"; do
     if is_recent "$name"; then
-      # Not a shim or a link in a home directory: some tests run it as another user.
+      # The real path, because a shim in a home directory is closed to the tests' other users.
       "$name" -c 'import os, sys; print(os.path.realpath(sys.executable))'
       return
     fi
