@@ -21,6 +21,7 @@ from dray.node.runtime.interface import Container
 from dray.utils.pidfd import open_process
 
 _CLONE_NEWNET: Final = 0x4000_0000  # CLONE_NEWNET of setns(2)
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 DEFAULT_PIDS_MIN: Final = 4_096
 _NODE_FRACTION: Final = 4  # a quarter: a leak in three replicas still leaves the daemons room
@@ -89,7 +90,7 @@ def open_socket_beside_process(
 
     def enter_and_open() -> socket.socket:
         with open(f"/proc/{pid}/ns/net", "rb", buffering=0) as namespace:
-            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):
+            if _LIBC.setns(namespace.fileno(), _CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         return socket.socket(family, kind, protocol)
 

@@ -229,10 +229,11 @@ def _parse_listener(body: bytes, address_bytes: int) -> ListeningSocket:
 
 def list_public_listeners(pid: int) -> list[ListeningSocket]:
     """Return those of `list_tcp_listeners` that others can connect to over IPv4."""
-    listeners = list_tcp_listeners(pid)
-    return [
-        item for item in listeners if _accepts_ipv4(item.address) and not _is_loopback(item.address)
-    ]
+    return list(filter(_is_public, list_tcp_listeners(pid)))
+
+
+def _is_public(listener: ListeningSocket) -> bool:
+    return _accepts_ipv4(listener.address) and not _is_loopback(listener.address)
 
 
 def read_socket_table(pid: int) -> SocketTable | None:
@@ -245,11 +246,16 @@ def read_socket_table(pid: int) -> SocketTable | None:
     queues: dict[int, AcceptQueue] = {}
     connections: dict[int, InboundSocket] = {}
     try:
-        for listener in list_public_listeners(pid):  # with SO_REUSEPORT, a port has several
+        listeners = list_tcp_listeners(pid)
+        for listener in filter(_is_public, listeners):  # with SO_REUSEPORT, a port has several
             queue = queues.get(listener.port, AcceptQueue(listener.inode))
             inode = min(queue.inode, listener.inode)
             queues[listener.port] = AcceptQueue(inode, queue.length + listener.queued)
+        # A connection has its listener's family, and each dump walks the host's whole table.
+        used_sizes = {len(listener.address) for listener in listeners if listener.port in queues}
         for family, address_bytes in _ADDRESS_BYTES_BY_FAMILY.items():
+            if address_bytes not in used_sizes:
+                continue
             with open_socket_beside_process(pid, *kind) as netlink:
                 netlink.settimeout(_TIMEOUT_S)
                 states = _OPEN_STATE_MASK | _CLOSED_STATE_MASK

@@ -4,6 +4,7 @@ import os
 import socket
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,24 @@ def test_an_offered_connection_stays_queued_until_it_is_accepted(defer_s):
             assert connection.recv(1) == b""
             table = read_socket_table(pid)
             assert (table.queues[port].length, table.list_queued(port)) == (0, set())
+
+
+@pytest.mark.parametrize(
+    ("hosts", "client_host"),
+    [([""], "127.0.0.1"), (["::"], "127.0.0.1"), (["::"], "::1"), (["", "::1"], "::1")],
+)
+def test_connections_are_found_in_the_family_of_each_listener(hosts, client_host):
+    """A family without a listener is not read, and an IPv4 client may reach an IPv6 listener."""
+    with ExitStack() as stack:
+        port = 0
+        for host in hosts:
+            family = socket.AF_INET6 if host else socket.AF_INET
+            server = socket.create_server((host, port), family=family, dualstack_ipv6=host == "::")
+            port = stack.enter_context(server).getsockname()[1]
+        stack.enter_context(socket.create_connection((client_host, port), 60))
+        wait_for(
+            lambda: read_socket_table(os.getpid()).list_queued(port), "it is found", deadline_s=60
+        )
 
 
 def test_a_listener_with_the_backlog_of_nc_is_offered_no_connection():
