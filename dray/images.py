@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Mapping
-from hashlib import sha256
 from typing import Any, Final
+lazy import json
+lazy from hashlib import sha256
 
 from dray.names import dns_label
 

@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dray.cli.views.tables import Table
-from dray.cli.views.text import (
+from dray.images import abbreviate_digests
+lazy from dray.cli.views.tables import Table
+lazy from dray.cli.views.text import (
     FAILING_STATES,
     enum_name,
     format_age,
@@ -16,8 +17,7 @@ from dray.cli.views.text import (
     ports_to_json,
     task_state_label,
 )
-from dray.cluster.crash_loops import describe_interruption, restart_count
-from dray.images import abbreviate_digests
+lazy from dray.cluster.crash_loops import describe_interruption, restart_count
 
 if TYPE_CHECKING:
     from dray.views import Task

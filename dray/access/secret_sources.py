@@ -10,20 +10,20 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Self
+lazy import shutil
 
-from dray.compose.parse.sops import (
+from dray.errors import DrayError, FailedPrecondition, NotFound
+lazy from dray.compose.parse.sops import (
     detect_format,
     is_encrypted,
     restore_encoding,
     restrict_key_types,
 )
-from dray.errors import DrayError, FailedPrecondition, NotFound
-from dray.utils.programs import OutputTooLarge, ProgramResult, run_program
+lazy from dray.utils.programs import OutputTooLarge, ProgramResult, run_program
 
 __all__ = ["SecretSources", "is_encrypted"]
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import enum
-import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
+lazy import hashlib
 
-from dray.views.text import join_truncated
+lazy from dray.views.text import join_truncated
 
 DIGEST_BYTES: Final = 4
 _VARIABLE_BIT: Final = 0x80  # in a digest's first byte

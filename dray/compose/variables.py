@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Collection, Mapping
 from typing import Final
+lazy import difflib
 
 from dray.cluster.notices import NoticeKind
 from dray.compose.types import PROBLEMS_MAX, Problem

@@ -43,7 +43,6 @@ from dray.deploy.directories.modes import (
     is_only_masked,
 )
 from dray.deploy.directories.owners import settle_copy_owners
-from dray.deploy.mount_notes import list_mount_notes
 from dray.deploy.trusted_ranges import check_trusted_ranges
 from dray.errors import DrayError, ErrorCode, Unimplemented, UsageError
 from dray.files import DiskFiles
@@ -51,6 +50,7 @@ from dray.machine.local_addresses import parse_local_addresses
 from dray.model import LocalPlace
 from dray.views.text import join_truncated
 from dray.wire_versions import WireMinor
+lazy from dray.deploy.mount_notes import list_mount_notes
 
 if TYPE_CHECKING:
     from dray.client import Client

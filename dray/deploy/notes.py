@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final
 from dray.cluster.directories import is_directory_key
 from dray.cluster.notices import VARIABLE_KINDS, Notice, NoticeKind
 from dray.compose import Loaded
-from dray.compose.changes.diff import Change, diff_backups, diff_replication
 from dray.data.backups import find_source_problem, merge_backups, normalize_volume
 from dray.data.databases import find_database_mounts
 from dray.model import (
@@ -28,6 +27,7 @@ from dray.templates.swarm import could_expand_to
 from dray.utils.secret_text import HIDDEN, PUBLIC_PATHS
 from dray.views import ServiceChange, SpecChange
 from dray.views.text import join_truncated
+lazy from dray.compose.changes.diff import Change, diff_backups, diff_replication
 
 if TYPE_CHECKING:
     from dray.views import ReplicatedVolume

@@ -11,8 +11,8 @@ from dray.deploy.options import DEFAULT_TIMEOUT_S
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.errors import DrayError, Unavailable
 from dray.model import PORT_TIMEOUT_S
-from dray.utils.secret_text import hide_secrets
 from dray.views import ChangeKind, ServiceChange, WatchKind
+lazy from dray.utils.secret_text import hide_secrets
 
 if TYPE_CHECKING:
     from dray.client import Client

@@ -15,9 +15,9 @@ from dray.cli.workflows.run.wait_for_state import wait_for_end, wait_for_state
 from dray.deploy.rollout.exits import STOPPED_EXIT_CODE
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import JOB_KINDS, AttemptState, Hook
-from dray.utils.secret_text import hide_command
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import ExecStart, RunOptions, RunServiceResponse, Task, TaskTarget
+lazy from dray.utils.secret_text import hide_command
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context

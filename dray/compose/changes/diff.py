@@ -38,8 +38,8 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.units import format_bytes, format_cpus, format_duration
-from dray.utils.secret_text import HIDDEN, hide_command, hide_secrets, hide_value
 from dray.views.text import RESTART_PATH
+lazy from dray.utils.secret_text import HIDDEN, hide_command, hide_secrets, hide_value
 
 CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
 _DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change

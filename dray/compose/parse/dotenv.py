@@ -21,10 +21,10 @@ from dray.compose.parse.interpolate import (
     VariableLookup,
     substitute_variables,
 )
-from dray.compose.parse.sops import SopsFormat, detect_format, is_encrypted, restore_encoding
 from dray.compose.parse.tree import DecodingError, decode_text
 from dray.compose.types import SecretResolver
 from dray.errors import FailedPrecondition
+lazy from dray.compose.parse.sops import SopsFormat, detect_format, is_encrypted, restore_encoding
 
 ENV_FILE_BYTES_MAX: Final = 1_048_576  # maximum size of one env file
 _ADDED_CHARACTERS_MAX: Final = 16_777_216  # characters that variables add to the values of one file

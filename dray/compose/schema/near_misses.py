@@ -7,8 +7,8 @@ from typing import Final
 
 from dray.cluster.notices import NoticeKind
 from dray.compose.parse.tree import MarkedDict, MarkedList
-from dray.compose.schema.support import find_key_support
 from dray.compose.types import KeyPath, Position, Problem, format_key_path
+lazy from dray.compose.schema.support import find_key_support
 
 _SECTIONS: Final = ("services", "volumes", "networks", "configs", "secrets")
 # Users choose the keys of these mappings, and each has its effect whatever it is called.

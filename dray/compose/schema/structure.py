@@ -6,11 +6,11 @@ missing keys, and values outside a choice or a range.
 
 from __future__ import annotations
 
-import difflib
 import itertools
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
+lazy import difflib
 
 from dray.compose.parse.tree import (
     MarkedDict,

@@ -16,15 +16,15 @@ from typing import Final, Protocol
 from dray import views
 from dray.cluster.directories import Manifest, ModeTable, encode_frame_header, select_contents
 from dray.compose.mounts.directory_plan import set_mount_versions
-from dray.deploy.directories.messages import (
-    build_conflict_error,
-    describe_new_volume,
-    describe_update,
-)
 from dray.deploy.directories.scan import PIECE_BYTES, DiskSource, LocalVersion, SourceFiles
 from dray.deploy.directories.versions import Shipment
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import ProjectSpec, VolumeSpec
+lazy from dray.deploy.directories.messages import (
+    build_conflict_error,
+    describe_new_volume,
+    describe_update,
+)
 
 _CONCURRENT_DIRECTORIES_MAX: Final = 4
 
