@@ -83,7 +83,7 @@ def sent_reference(reference: str, image_id: str) -> str:
 
 
 def imported_reference(reference: str, image_id: str) -> str:
-    """Return the name of an image that `dray import compose` found only on a node."""
+    """Return the name of an image that an import or a rebuild has found only on a node."""
     name, tag = reference.partition("@")[0], "latest"
     if ":" in name.rpartition("/")[2]:
         name, _, tag = name.rpartition(":")

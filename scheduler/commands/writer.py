@@ -17,11 +17,13 @@ from typing import Any, Final, TypeAlias, cast
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.cluster.database_losses import describe_database_loss
+from dray.cluster.running_images import RunningImage
 from dray.convert import from_proto
 from dray.errors import (
     DrayError,
     InvalidRequest,
 )
+from dray.images import is_digest
 from dray.model import (
     ServiceKey,
     StoreRevision,
@@ -120,6 +122,11 @@ class Writer:
                 f"the time to stop must be from 0 to {STOP_GRACE_S_MAX} s",
                 context={"field": "write.stop_grace_s"},
             )
+        if not all(is_digest(image.image_id) for image in options.running_images):
+            raise InvalidRequest(
+                "the id of a running image must be a sha256 digest",
+                context={"field": "write.running_images"},
+            )
 
         def in_use(key: ServiceKey) -> set[int]:
             return {
@@ -140,6 +147,10 @@ class Writer:
             partial(observed_outcome, state),
             task_id=TaskId(id_text(for_task)) if len(for_task) == ID_BYTES else None,
             stop_grace_s=options.stop_grace_s if options.HasField("stop_grace_s") else None,
+            running_images=tuple(
+                RunningImage(image.service, image.revision, image.image_id)
+                for image in options.running_images
+            ),
         )
 
     async def _dry_run(

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import has_compose_meaning
 from dray.errors import DrayError
+from dray.model import ProjectSpec, ServiceSpec
 from dray.views import ChangeKind
+lazy from dray.deploy.images.previous_images import list_running_images, tag_running_images
+lazy from dray.deploy.images.rebuilt_tags import find_outdated_tasks
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -39,6 +43,8 @@ async def write_restart(
     # Scripts for Compose restart a service in order to apply an edit.
     sends_edits = has_compose_meaning(args) or not args.in_place
     has_copies = any(spec.task.container.configs or spec.task.container.secrets for spec in specs)
+    if not args.in_place:
+        write = await _keep_running_images(client, context, project, specs, write)
     reply = None if sends_edits and has_copies else await restart(names, write)
     changes: dict[str, ServiceChange] = {}
     if has_copies:
@@ -50,6 +56,8 @@ async def write_restart(
             context.warn(f"warning: edited files are not sent: {error.message}")
         else:
             replaced = [spec.name for spec in specs] if sends_edits else ()
+            if args.in_place and replaced and edited.names:
+                write = await _keep_running_images(client, context, project, specs, write)
             sent = await edited_copies.send_edits_of_server(client, edited, replaced, write)
             for name in edited.names if sent is None else ():
                 context.warn(
@@ -61,3 +69,14 @@ async def write_restart(
                     return changes, sent.revision
     reply = reply or await restart(names, write)
     return changes | {change.service: change for change in reply.services}, reply.revision
+
+
+async def _keep_running_images(
+    client: Client, context: Context, project: str, specs: Sequence[ServiceSpec], write: Write
+) -> Write:
+    """Return the options with which a rollback returns to an image whose tag was built anew."""
+    outdated = await find_outdated_tasks(client, specs, ProjectSpec(project, tuple(specs)))
+    if not outdated:
+        return write
+    await tag_running_images(client, outdated, context.warn)
+    return replace(write, running_images=list_running_images(outdated))

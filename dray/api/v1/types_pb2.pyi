@@ -257,6 +257,7 @@ class WriteOptions(_message.Message):
     STOP_GRACE_S_FIELD_NUMBER: _builtins.int
     WITH_RISKS_FIELD_NUMBER: _builtins.int
     SUMMARIZES_RISKS_FIELD_NUMBER: _builtins.int
+    RUNNING_IMAGES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.bytes
     """Chosen by the caller, new for every intent, the same for a retry of it: a repeated call
     returns the first one's result. Kept for 1 h. Must be set.
@@ -278,6 +279,13 @@ class WriteOptions(_message.Message):
     """With `with_risks`: one warning names the services whose outage loses no data. An older
     scheduler lists each risk.
     """
+    @_builtins.property
+    def running_images(self) -> _containers.RepeatedCompositeFieldContainer[Global___RunningImage]:
+        """Images that tasks still run, although their tag names another one now. If an apply or a restart
+        replaces these tasks, their revisions name that image from then on, so that a rollback returns
+        to it. An older scheduler ignores it.
+        """
+
     def __init__(
         self,
         *,
@@ -287,10 +295,11 @@ class WriteOptions(_message.Message):
         stop_grace_s: _builtins.float | None = ...,
         with_risks: _builtins.bool = ...,
         summarizes_risks: _builtins.bool = ...,
+        running_images: _abc.Iterable[Global___RunningImage] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "if_revision", b"if_revision", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "dry_run", b"dry_run", "if_revision", b"if_revision", "request_id", b"request_id", "stop_grace_s", b"stop_grace_s", "summarizes_risks", b"summarizes_risks", "with_risks", b"with_risks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "dry_run", b"dry_run", "if_revision", b"if_revision", "request_id", b"request_id", "running_images", b"running_images", "stop_grace_s", b"stop_grace_s", "summarizes_risks", b"summarizes_risks", "with_risks", b"with_risks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -302,6 +311,38 @@ class WriteOptions(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__stop_grace_s) -> _WhichOneofReturnType__stop_grace_s | None: ...
 
 Global___WriteOptions: _TypeAlias = WriteOptions  # noqa: Y015
+
+@_typing.final
+class RunningImage(_message.Message):
+    """The image of a service's tasks, which has no pin.
+    python: skip
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    IMAGE_ID_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    """The service's name in the project."""
+    revision: _builtins.int
+    """The newest revision that the tasks match, as in `Task.runs_revision`."""
+    image_id: _builtins.str
+    """The image's id in their node's engine: "sha256:" and 64 hexadecimal digits."""
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        revision: _builtins.int = ...,
+        image_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_id", b"image_id", "revision", b"revision", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RunningImage: _TypeAlias = RunningImage  # noqa: Y015
 
 @_typing.final
 class PageRequest(_message.Message):

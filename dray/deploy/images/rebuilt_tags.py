@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from dray.cluster.notices import Notice, NoticeKind
 from dray.deploy.images.image_pins import ImageCalls, ImageLookupCollector
-from dray.images import imported_reference, is_sent
+from dray.images import imported_reference, is_sent, strip_content_tag
 from dray.views import ImageLookup, SlotState
 
 if TYPE_CHECKING:
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from dray.views import Task
 
 
-async def find_rebuilt_images(
+async def find_outdated_tasks(
     client: ImageCalls, services: Iterable[ServiceSpec], deployed: ProjectSpec
-) -> dict[str, str]:
-    """Return by service the tags that name another image now, on a node where it runs.
+) -> list[Task]:
+    """Return the tasks whose tag names another image on their node now.
 
     Only images without a pin count: no registry has them, so they were built or loaded there.
     """
@@ -31,24 +31,33 @@ async def find_rebuilt_images(
         if spec.name in stored and _runs_tag_of_node(spec, stored[spec.name])
     }
     if not tags:
-        return {}
-    running: dict[str, set[tuple[str, str]]] = defaultdict(set)  # services and image ids, by node
+        return []
+    running: dict[str, list[Task]] = defaultdict(list)  # by node
     has_stopped = any(stored[name].is_stopped for name in tags)  # those keep their containers
     tasks = (await client.list_tasks(deployed.name, (), with_history=has_stopped)).tasks
     for task in {task.slot: task for task in sorted(tasks, key=_rank_by_age)}.values():
-        image_id = task.observed.image_digest if task.observed else ""
-        if task.slot.service in tags and image_id and task.state is not SlotState.UNKNOWN:
-            running[task.node_name].add((task.slot.service, image_id))
+        has_tag = task.slot.service in tags and _has_tag(task.image, tags[task.slot.service])
+        if has_tag and get_image_id(task) and task.state is not SlotState.UNKNOWN:
+            running[task.node_name].append(task)
     collector = ImageLookupCollector(client, deployed.name, {})
 
-    async def list_outdated(node: str) -> list[str]:
-        lookups = {ImageLookup(tags[name]) for name, _ in running[node]}
+    async def list_outdated(node: str) -> list[Task]:
+        lookups = {ImageLookup(tags[task.slot.service]) for task in running[node]}
         images = await collector.inspect_local_images(node, lookups)
         ids = {lookup.reference: image.image_id for lookup, image in images.items()}
-        return [name for name, old in running[node] if (ids.get(tags[name]) or old) != old]
+        return [
+            task
+            for task in running[node]
+            if ids.get(tags[task.slot.service], "") not in ("", get_image_id(task))
+        ]
 
     outdated = await asyncio.gather(*map(list_outdated, running))
-    return {name: tags[name] for names in outdated for name in names}
+    return [task for of_node in outdated for task in of_node]
+
+
+def get_image_id(task: Task) -> str:
+    """Return the id of a task's image; empty: its node has not reported it."""
+    return task.observed.image_digest if task.observed else ""
 
 
 def _rank_by_age(task: Task) -> tuple[bool, bool, float]:
@@ -60,14 +69,24 @@ def _rank_by_age(task: Task) -> tuple[bool, bool, float]:
 def _runs_tag_of_node(spec: ServiceSpec, stored: ServiceSpec) -> bool:
     """Return whether a service is deployed with its file's tag, and without a pin."""
     tag, reference = (item.task.container.image.reference for item in (spec, stored))
-    is_same = reference in (tag, imported_reference(tag, reference[-12:]))
-    return is_same and stored.image_pin is None and "@" not in tag and not is_sent(tag)
+    is_unpinned = stored.image_pin is None and "@" not in tag and not is_sent(tag)
+    return is_unpinned and _has_tag(reference, tag)
 
 
-def describe_rebuilt_image(service: str, tag: str) -> Notice:
-    """Return the warning for a service that keeps its containers after a rebuild."""
-    text = (
-        f"{tag} names another image now; that alone replaces no container, "
-        f"but `dray up --force-recreate {service}` does"
-    )
-    return Notice(NoticeKind.STALE_IMAGE, tag, text)
+def _has_tag(reference: str, tag: str) -> bool:
+    """Return whether a reference is a tag, or names an image that the tag has meant."""
+    return reference in (tag, imported_reference(tag, reference[-12:]))
+
+
+def describe_rebuilt_images(outdated: Iterable[Task]) -> list[Notice]:
+    """Return a warning for each service that keeps its containers after a rebuild."""
+    tags = {task.slot.service: strip_content_tag(task.image) for task in outdated}
+    return [
+        Notice(
+            NoticeKind.STALE_IMAGE,
+            tag,
+            f"{tag} names another image now; that alone replaces no container, "
+            f"but `dray up --force-recreate {service}` does",
+        )
+        for service, tag in tags.items()
+    ]

@@ -297,7 +297,7 @@ def _describe_missing_build(image: ImageOptions, refused: Refused) -> Refused:
     """Replace the reason of a registry, which was never meant to have the image."""
     origin, remedy = "was built by `dray up`", "deploy that build with `dray up` again"
     if is_imported(image.reference):
-        origin = "was imported from Compose"
+        origin = "was imported from Compose or built on a node"
         remedy = "remove the lost nodes and run `dray up`, which then uses the file's image"
     text = f"{image.reference} {origin}, and was not found on a ready node"
     return replace(refused, message=f"{text}: start a node that has it, or {remedy}")

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any
 
+from dray.cluster.running_images import RunningImage
 from dray.errors import RevisionConflict
 from dray.model import RevisionOutcome, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import RequestId, TaskId
@@ -39,6 +40,7 @@ class WriteContext:
         stop_grace_s: The grace period of the tasks that it stops; None: their own.
         stopped_replicas: Services that it leaves without replicas, each with the number that
             `dray start` gives it.
+        running_images: The images of tasks whose tag names another image now.
     """
 
     request_id: RequestId
@@ -54,6 +56,7 @@ class WriteContext:
     data_snapshot_id: str = ""
     stop_grace_s: float | None = None
     stopped_replicas: tuple[tuple[str, int], ...] = ()
+    running_images: tuple[RunningImage, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

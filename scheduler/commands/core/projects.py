@@ -72,6 +72,7 @@ from dray.scheduler.commands.core.rules.writable_projects import (
     refuse_if_busy,
 )
 from dray.scheduler.commands.core.rules.writers import check_orphan_takeover
+from dray.scheduler.commands.core.running_images import name_running_images
 from dray.scheduler.commands.core.transaction import ReplyMaker, ServiceEdit, project_draft
 from dray.scheduler.commands.core.undo import build_undo_record
 from dray.scheduler.planning.rollout.advance import target_revision
@@ -180,6 +181,7 @@ def apply_project(
     files = {name: _choose_files(snapshot, wanted, one, sent) for name, one in prepared.items()}
     effects = _diff_services(snapshot, spec, prepared, wanted.contents, files)
     edits = _edit_applied_services(snapshot, wanted, call, prepared, effects, files)
+    edits = name_running_images(snapshot, project, edits, call.running_images)
     for name in absent:
         edits[name] = ServiceEdit(ChangeKind.REMOVED if name in removed else ChangeKind.KEPT)
     kept = [before[name].spec for name in sorted(absent - removed)]
@@ -801,6 +803,7 @@ def restart_services(
         )
         for name in named
     }
+    edits = name_running_images(snapshot, project, edits, call.running_images)
     reply_of = _services_reply_maker(RestartServicesResponse)
     if any(edit.reverted_from for edit in edits.values()):
         return _draft_checked_write(snapshot, call, record, edits, reply_of)

@@ -114,6 +114,7 @@ class ServiceEdit:
         is_in_place: Its tasks stop, and start again in their containers.
         skips_comparison: As in `ServiceRecord`.
         files: As in `ServiceRecord`; None: those of the revision that comes back, or of the last.
+        amended_specs: The specs that stored revisions have from now on, by their numbers.
     """
 
     kind: ChangeKind
@@ -126,6 +127,7 @@ class ServiceEdit:
     is_in_place: bool = False
     skips_comparison: bool = False
     files: tuple[ContentRef, ...] | None = None
+    amended_specs: tuple[tuple[ServiceRevision, ServiceSpec], ...] = ()
 
 
 def project_draft(
@@ -214,6 +216,11 @@ class _ProjectWrite:
         key = ServiceKey(self._project, name)
         old = self._snapshot.services.get(key)
         before = old.revision if old else 0
+        for revision, spec in edit.amended_specs:
+            stored = self._amended.get((key, revision))
+            stored = stored or self._snapshot.service_revision(key, revision)
+            assert stored is not None, (key, revision)
+            self._amended[key, revision] = dataclasses.replace(stored, spec=spec)
         if edit.spec is not None:
             number = self._add_revision(key, old, edit, edit.spec)
             return ServiceChange(name, edit.kind, number, before, edit.changes)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from pathlib import Path
 from typing import Final
 
@@ -89,3 +90,44 @@ def check_task_gets_its_image_back(cluster: Cluster) -> None:
     lost.remove(force=True)
     cluster.wait(lambda: bool(host.containers(*labels)), "it runs again")
     assert host.docker.images.get(lost.attrs["Config"]["Image"]).id == lost.attrs["Image"]
+
+
+REBUILT: Final = """
+name: shop
+services:
+  web:
+    image: rebuilt:1
+    pull_policy: never
+    init: true
+    restart: unless-stopped
+    deploy:
+      placement: {constraints: [node.hostname == host1]}
+      update_config: {order: stop-first, failure_action: rollback, monitor: 2s}
+      rollback_config: {monitor: 0s}
+"""
+
+
+def test_a_rollback_returns_to_the_image_from_before_a_docker_build(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    """A server's script builds the same tag for each release, and prunes the untagged images."""
+    host, file = cluster.lab.host(1), tmp_path / "compose.yaml"
+    file.write_text(REBUILT)
+
+    def deploy(word: str, command: str = "sleep 1d") -> int:
+        text = f"FROM dray-test/busybox:1\nENV WORD={word}\nCMD {command}\n"
+        host.docker.images.build(fileobj=io.BytesIO(text.encode()), tag="rebuilt:1", rm=True)
+        status, _, _ = cluster.try_dray("compose", "-f", str(file), "up", "-d", on=host)
+        host.docker.images.prune()
+        return status
+
+    def read_word() -> str:
+        return cluster.dray("exec", "shop/web", "sh", "-c", "echo $WORD").strip()
+
+    assert (deploy("one"), deploy("two"), read_word()) == (0, 0, "two")
+    assert (deploy("three", "exit 1"), read_word()) == (1, "two")
+    cluster.dray("revert", "shop/web", "1")
+    assert read_word() == "one"
+    assert (deploy("four"), read_word()) == (0, "four")
+    cluster.dray("revert", "-p", "shop")
+    assert read_word() == "one"

@@ -17,7 +17,8 @@ from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.deploy.directories.shipping import Shipping
 from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.prepull import prepull_images
-from dray.deploy.images.rebuilt_tags import describe_rebuilt_image, find_rebuilt_images
+from dray.deploy.images.previous_images import list_running_images
+from dray.deploy.images.rebuilt_tags import describe_rebuilt_images, find_outdated_tasks
 from dray.errors import DrayError, InvalidRequest
 from dray.model import ProjectSpec
 from dray.scheduler.access.core.permissions import Right, Rule
@@ -169,8 +170,10 @@ class ComposeDeployer(Handlers):
         snapshot = self._environment.mirror.snapshot
         if project.name in snapshot.projects:
             deployed = project_spec(snapshot, project.name)
-            rebuilt = await find_rebuilt_images(calls, project.services, deployed)
-            notices += [describe_rebuilt_image(*item) for item in rebuilt.items()]
+            outdated = await find_outdated_tasks(calls, project.services, deployed)
+            notices += describe_rebuilt_images(outdated)
+            for image in list_running_images(outdated):
+                request.write.running_images.add(**image._asdict())
         warnings += format_notices(notices, is_labelled=False)
         if not request.write.dry_run:
             warnings += await prepull_images(calls, None, project, logins, _PULL_TIMEOUT_S)

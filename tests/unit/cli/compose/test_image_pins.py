@@ -12,7 +12,7 @@ from dray.compose import Build, Loaded
 from dray.deploy.images import published
 from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.image_pins import pin_images
-from dray.deploy.images.rebuilt_tags import find_rebuilt_images
+from dray.deploy.images.rebuilt_tags import find_outdated_tasks
 from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
 from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
 from dray.views import (
@@ -273,15 +273,19 @@ async def test_a_rebuild_counts_only_on_the_node_of_a_task(deployed) -> None:
     """Compose would replace the container, so "unchanged" alone would mislead."""
     cluster, project = MovedTagClient(), ProjectSpec("shop", (web(deployed),))
     cluster.running, rebuilt = {"n1": BUILT}, ImageInfo(image_id="rebuilt-id")
+    cluster.running_reference = deployed
     for tagged, expected in (
-        ({"n1": BUILT, "n2": rebuilt}, {}),
-        ({"n2": rebuilt}, {}),
-        ({"n1": rebuilt}, {"web": "app"}),
+        ({"n1": BUILT, "n2": rebuilt}, []),
+        ({"n2": rebuilt}, []),
+        ({"n1": rebuilt}, ["n1"]),
     ):
         cluster.tagged = tagged
-        assert await find_rebuilt_images(cluster, [web("app")], project) == expected
+        outdated = await find_outdated_tasks(cluster, [web("app")], project)
+        assert [task.node_name for task in outdated] == expected
     pinned = ProjectSpec("shop", (web("app", ImagePin(OLD, 1.0)),))
-    assert not await find_rebuilt_images(cluster, [web("app")], pinned)
+    assert not await find_outdated_tasks(cluster, [web("app")], pinned)
+    cluster.running_reference = "app:earlier"  # as after the rollback of another tag
+    assert not await find_outdated_tasks(cluster, [web("app")], project)
 
 
 @pytest.mark.parametrize(
