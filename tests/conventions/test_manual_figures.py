@@ -42,7 +42,7 @@ guides/autoscaling | recommendation of the last {time} | scheduler.planning.scal
 guides/autoscaling | `dray scale` holds for {time} | scheduler.planning.scaling.replicas.SCALE_DOWN_WINDOW_S
 guides/autoscaling | the last replica stops after {time} | node.agent.scale_to_zero.IDLE_TIMEOUT_S
 guides/backups | kept for {time}, so you can undo | scheduler.features.volumes.core.backups.catalog.BEFORE_RESTORE_RETENTION_S
-guides/backups | keep running for {time} if it has none | node.features.volumes.backups.health_check.STAY_RUNNING_S
+guides/backups | it must keep running for {time} | node.features.volumes.backups.health_check.STAY_RUNNING_S
 guides/backups | at most {count} targets | scheduler.features.volumes.core.backups.targets.TARGETS_MAX
 guides/backups | passphrase of at least {count} characters | scheduler.features.volumes.core.backups.targets.PASSPHRASE_CHARS_MIN
 guides/backups | A node runs {word} scheduled backup | scheduler.features.volumes.core.backups.history.RUNS_PER_NODE_MAX
@@ -57,7 +57,7 @@ guides/dashboard | A list shows {count} rows | cli.web.table_rows.ROWS_MAX
 guides/dashboard | rows, or {count} replicas | cli.web.panels.REPLICAS_MAX
 guides/dashboard | log page shows {count} lines | cli.web.panels.LOG_LINES_MAX
 guides/dashboard | lines of up to {count} characters | cli.web.panels.LOG_LINE_LENGTH_MAX
-guides/dashboard | A user may have {count} sessions | scheduler.features.web.core.sessions.SESSIONS_PER_USER_MAX
+guides/dashboard | A user may have up to {count} sessions | scheduler.features.web.core.sessions.SESSIONS_PER_USER_MAX
 guides/dashboard | A node serves {count} sessions | cli.web.session_clients.SESSIONS_MAX
 guides/dashboard | and {count} login requests a minute | cli.web.cluster_login.LOGINS_PER_MINUTE_MAX
 guides/dashboard | After {minutes} idle minutes | cli.web.hosted.IDLE_TIMEOUT_S
@@ -112,13 +112,13 @@ guides/local-directories | refreshed every {count} seconds | scheduler.features.
 guides/migrate-from-compose | reports that for {time_words} | node.features.takeovers.guard.REPORTED_FOR_S
 guides/monitoring | archives at most {count} lines | node.agent.logs.archiver.LINES_MAX
 guides/monitoring | the archive shrinks to {size} | node.agent.logs.archive.FULL_DISK_BYTES_MAX
-guides/monitoring | the leader, {count} nodes at a time | scheduler.features.monitoring.feature.NODE_SCRAPES_MAX
+guides/monitoring | which reads {count} nodes at a time | scheduler.features.monitoring.feature.NODE_SCRAPES_MAX
 guides/monitoring | the last {word} log lines | scheduler.features.projects.log_tails.LOG_LINES
 guides/monitoring | at most one message every {time} | scheduler.features.alerts.dispatcher.MESSAGE_INTERVAL_MIN_S
 guides/monitoring | has crashed {word} times in a row | cluster.crash_loops.CRASH_LOOP_MIN_RUNS
 guides/monitoring | times in a row | {time} | scheduler.features.projects.core.problems.CRASH_LOOP_GRACE_S
 guides/monitoring | unhealthy or unplaced | {time} | scheduler.features.projects.core.problems.FAILURE_GRACE_S
-guides/monitoring | waits for a start | {time} | scheduler.features.projects.core.problems.OUTAGE_GRACE_S
+guides/monitoring | until a container starts | {time} | scheduler.features.projects.core.problems.OUTAGE_GRACE_S
 guides/monitoring | is still starting | {minutes} min | scheduler.features.projects.core.problems.START_GRACE_S
 guides/monitoring | lacks an image or a node | {minutes} min | scheduler.features.projects.core.problems.START_GRACE_S
 guides/monitoring | its service has exited | {minutes} min | scheduler.features.projects.core.problems.PORT_GRACE_S
@@ -134,15 +134,15 @@ guides/monitoring | % full | {minutes} min | scheduler.features.cluster.core.pro
 guides/monitoring | or is {percent} full and | scheduler.planning.rebalance.shortages.USED_SHARE_MIN
 guides/monitoring | its tasks' peaks | {time} | scheduler.features.usage.core.problems.GRACE_S
 guides/monitoring | listens on its port | about {minutes} min | scheduler.features.projects.core.problems.ROUTE_GRACE_S
-guides/monitoring | | {percent} of a minute's requests fail | scheduler.state.core.route_failures.FAILURE_RATIO_MIN
-guides/monitoring | or {percent} keep getting | scheduler.state.core.route_failures.LARGE_ERROR_SHARE
+guides/monitoring | | {percent} of the requests in a minute fail | scheduler.state.core.route_failures.FAILURE_RATIO_MIN
+guides/monitoring | or {percent} of them continue to get | scheduler.state.core.route_failures.LARGE_ERROR_SHARE
 guides/monitoring | at least {word} failed requests | scheduler.state.core.route_failures.FAILURES_MIN
 guides/monitoring | cannot take it | {time} | scheduler.features.ingress.entry.core.floating.PROBLEM_GRACE_S
 guides/monitoring | #dns-records) | {time} | scheduler.features.ingress.dns.core.tracking.PROBLEM_GRACE_S
 guides/monitoring | or expires soon | {minutes} min | scheduler.features.ingress.core.attempts.CERTIFICATE_GRACE_S
 guides/monitoring | suspiciously small | {minutes} min | scheduler.features.volumes.core.problems.BACKUP_GRACE_S
 guides/monitoring | an operation is stuck | {time} | scheduler.features.volumes.core.problems.WAIT_GRACE_S
-guides/monitoring | or else still runs | {minutes} min | scheduler.features.volumes.core.problems.HOLD_GRACE_S
+guides/monitoring | keeps services stopped | {minutes} min | scheduler.features.volumes.core.problems.HOLD_GRACE_S
 guides/monitoring | server is unhealthy | {time} | scheduler.features.cluster.core.problems.DOWN_GRACE_S
 guides/monitoring | a record is skipped | {minutes} min | scheduler.features.cluster.core.problems.FAULT_GRACE_S
 guides/monitoring | open the health URL | {time} | scheduler.features.ingress.entry.core.status._PROBLEM_GRACE_S
@@ -198,7 +198,7 @@ guides/volumes | it needs is silent for {time_words} | scheduler.features.volume
 guides/volumes | more than {count} files and directories | node.session.reports.ENTRIES_MAX
 guides/volumes | first new file within about {word} seconds | node.session.reports.EMPTY_VOLUME_POLL_INTERVAL_S
 guides/volumes | the image's files within {time_words} | node.session.reports.VOLUME_REPORT_INTERVAL_S
-guides/volumes | an empty volume, {time} after | scheduler.planning.reconcile.data.volumes.VOLUME_LOSS_GRACE_S
+guides/volumes | and another {time}. It then | scheduler.planning.reconcile.data.volumes.VOLUME_LOSS_GRACE_S
 guides/volumes | cannot be read within {time} | cluster.changed_files.PREVIEW_TIMEOUT_S
 guides/volumes | cannot determine within {time} | cli.workflows.services.databases._PREVIEW_TIMEOUT_S
 guides/volumes | cannot read the files within {time} | node.volumes.inventory.layers.SCAN_TIMEOUT_S
@@ -309,7 +309,7 @@ def compute_figures_of_guides():
             "its published ports | up to {minutes} min": (
                 START_GRACE_S + route_failures.WRONG_PORT_GRACE_S
             ),
-            "min; {count} h": RUN_GRACE_S / 3_600,
+            "is still running | {count} h": RUN_GRACE_S / 3_600,
             "accepts up to {count} more": (
                 read("scheduler.features.alerts.core.tracking.OPEN_PROBLEMS_MAX") // 2
             ),

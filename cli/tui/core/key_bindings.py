@@ -202,7 +202,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
         Command(
             "copy",
             "c d",
-            "list all values, and copy one; of a text: all of it",
+            "list all values and copy one, or copy a whole text",
             navigation.copy_selection,
         ),
         Command("help", "?", "show this page", _show_help),
@@ -402,7 +402,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
         Command(
             "sort",
             "",
-            "sort by a column; again: in reverse",
+            "sort by a column; repeat to reverse the order",
             navigation.sort_by_column,
             _LIST_PAGES,
             prompt_label="column",

@@ -111,7 +111,8 @@ AFFINITY_KEYS: Final = (
     KeySpec(
         "topology",
         XDrayValueKind.STRING,
-        "Nodes with the same value of this label count as near; by default each node is alone.",
+        "Nodes with the same value of this label count as near each other. By default, only the "
+        "same node counts as near.",
     ),
     KeySpec(
         "weight",
@@ -288,7 +289,7 @@ INGRESS_KEYS: Final = (
     KeySpec(
         "host",
         XDrayValueKind.STRING,
-        "Host name; *.example.com stands for all names with one more label.",
+        "Host name; *.example.com matches a.example.com, but not a.b.example.com.",
         required=True,
     ),
     KeySpec(
@@ -454,7 +455,8 @@ REPLICATION_KEYS: Final = (
     KeySpec(
         "copies",
         XDrayValueKind.INTEGER,
-        "How many nodes hold the data, with the one that uses it; 1, or the cluster's default.",
+        "Number of nodes that hold the data, including the node that uses it. The default is the "
+        "cluster's setting, or 1 if there is none.",
         minimum=1,
         maximum=COPIES_MAX,
     ),
@@ -505,7 +507,8 @@ SERVICE_KEYS: Final = (
     KeySpec(
         "priority",
         XDrayValueKind.INTEGER,
-        "Importance, for preempt and for the order in which tasks get a node; 0 by default.",
+        "Priority of the service, which decides preemption and the order in which tasks are "
+        "placed; 0 by default.",
         minimum=-PRIORITY_MAX,
         maximum=PRIORITY_MAX,
     ),
@@ -530,8 +533,9 @@ SERVICE_KEYS: Final = (
     KeySpec(
         "volume_loss",
         XDrayValueKind.CHOICE_OR_DURATION,
-        "When the node with its volume is lost: wait for it, accept the loss and start with an "
-        "empty one, or fail over to a replica if at most this much is lost: 1m; at most 168h.",
+        "What happens when the node with the service's volume is lost. With wait, the service "
+        "waits for that node. With accept, it starts with an empty volume. With a duration such as "
+        "1m, it fails over to a replica if at most that span of writes is lost; at most 168h.",
         choices=("wait", "accept"),
     ),
     KeySpec(
@@ -556,8 +560,8 @@ SERVICE_KEYS: Final = (
         "unavailable_max",
         XDrayValueKind.INTEGER,
         "Disruption budget: replicas that may be down during an update, a drain or a volume move; "
-        "all by default, or one member of a set. 0 forbids drains and rebalancing, and counts as 1 "
-        "otherwise.",
+        "all by default, or one member of a set. The value 0 forbids drains and rebalancing. For "
+        "other operations, it counts as 1.",
         minimum=0,
         maximum=1_000_000,
     ),
@@ -579,15 +583,15 @@ SERVICE_KEYS: Final = (
         "wait_for_ports",
         XDrayValueKind.BOOLEAN,
         "With false, a task without a health check serves as soon as it starts, and an update "
-        "without an `order` stops the old task first. An idle published port is no problem then. "
-        "True by default.",
+        "without an `order` stops the old task first. dray then also reports no problem if "
+        "nothing listens on a published port. True by default.",
     ),
     KeySpec(
         "failover_delay",
         XDrayValueKind.STRING,
         "How long a node must be down before the service's tasks there are replaced: 30s; at "
-        "most 24h. The cluster's delay by default; if neither is set, a replicated volume waits "
-        "for 30s of silence.",
+        "most 24h. The default is the cluster's delay. If neither is set, a replicated volume "
+        "fails over after its node has not responded for 30s.",
     ),
     KeySpec(
         "rebalance",
