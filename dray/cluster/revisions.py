@@ -102,7 +102,8 @@ def choose_rollback_revision(kept: Sequence[ServiceRecord]) -> ServiceRecord | N
         return served
     alternatives = [record for record in kept[1:] if _is_rollback_candidate(record, kept[0])]
     if not alternatives:
-        return next((record for record in kept[1:] if may_have_served_traffic(record, kept)), None)
+        started = (record for record in kept[1:] if not record.spec.is_stopped)
+        return next((record for record in started if may_have_served_traffic(record, kept)), None)
     if any(record.outcome is RevisionOutcome.SERVED for record in kept):
         return None
     # Nothing has served yet, so there is nothing to lose.
