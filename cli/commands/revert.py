@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import argparse
+from functools import partial
 from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_format_flag, add_wait_flags, parse_revision
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.base.targets import add_project_flags, parse_target, project_from_flags
+lazy from dray.client import Write
+lazy from dray.deploy.images.previous_images import keep_reverted_images
 
 if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import ProjectSpec
-    from dray.views import RevertProjectDataResponse, RevertProjectResponse
+    from dray.views import RevertProjectDataResponse, RevertProjectResponse, ServiceChange
 
 
 EXAMPLES = {
@@ -71,7 +74,13 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
 
     name = parse_target(args.service, args, context, has_slot=False)
     async with open_client(context) as client:
-        reply = await client.revert_service(name.project, name.service, args.revision)
+        revert = partial(client.revert_service, name.project, name.service, args.revision)
+
+        async def preview() -> list[ServiceChange]:
+            return list(filter(None, [(await revert(Write(dry_run=True))).service]))
+
+        images = await keep_reverted_images(client, name.project, preview(), context.warn)
+        reply = await revert(Write(running_images=images))
         print_warnings(context, reply.header)
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
@@ -112,7 +121,12 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
             )
         else:
             before = (await client.get_project(project, with_environment=False)).spec
-            reply = await client.revert_project(project)
+
+            async def preview() -> tuple[ServiceChange, ...]:
+                return (await client.revert_project(project, Write(dry_run=True))).services
+
+            images = await keep_reverted_images(client, project, preview(), context.warn)
+            reply = await client.revert_project(project, Write(running_images=images))
             if before is not None and any(volume.local for volume in before.volumes):
                 await _revert_directories(client, context, before)
         print_warnings(context, reply.header)

@@ -10,10 +10,12 @@ class RunningImage(NamedTuple):
 
     Attributes:
         service: The service's name in its project.
-        revision: The newest revision that the tasks match.
-        image_id: The image's id in their node's engine, "sha256:…".
+        revision: The newest revision that the tasks match; 0: the service's newest.
+        image_id: The image's id in their node's engine, "sha256:…"; empty: unknown.
+        next_image_id: The id of the image that the new revision names; empty: it has only the tag.
     """
 
     service: str
     revision: int
     image_id: str
+    next_image_id: str = ""

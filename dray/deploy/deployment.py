@@ -14,6 +14,7 @@ from dray.access.registry_logins import read_registry_credentials
 from dray.access.secret_sources import SecretSources
 from dray.client import Client, Write
 from dray.cluster.notices import Notice, NoticeKind
+from dray.cluster.running_images import RunningImage
 from dray.cluster.tag_pins import ProjectTags, follows_tag
 from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
@@ -26,8 +27,8 @@ from dray.deploy.images.build_graph import link_builds, order_builds_by_dependen
 from dray.deploy.images.image_pins import fetch_stored_services, fetch_tag_pins, pin_images
 from dray.deploy.images.node_tags import follow_docker_pulls
 from dray.deploy.images.prepull import prepull_images
-from dray.deploy.images.rebuilt_tags import describe_rebuilt_images, find_outdated_tasks
-from dray.deploy.local_files import resolve_local_mounts
+from dray.deploy.images.rebuilt_tags import Rebuild, describe_rebuilds, find_rebuilds
+from dray.deploy.local_files import fetch_cluster_facts, resolve_local_mounts
 from dray.deploy.node_gaps import collect_gap_warnings
 from dray.deploy.notes import (
     describe_not_rerun,
@@ -76,7 +77,7 @@ from dray.names import pre_start_name
 from dray.utils.concurrency import run_both
 from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange, SlotState
 from dray.wire_versions import WireMinor
-lazy from dray.deploy.images.previous_images import list_running_images, tag_running_images
+lazy from dray.deploy.images.previous_images import keep_images
 
 if TYPE_CHECKING:
     from dray.deploy.directories.checkout import CheckoutDirectories
@@ -84,7 +85,6 @@ if TYPE_CHECKING:
     from dray.deploy.images.docker_client import LocalImage
     from dray.deploy.options import DeployOutput
     from dray.model import ProjectSpec
-    from dray.views import Task
 
 BeforeWrite: TypeAlias = Callable[[Collection[str]], Awaitable[None]]
 
@@ -156,7 +156,7 @@ class Deployment:
         self._source_change = ""
         self._built_images: dict[str, LocalImage] = {}  # by reference
         self._moved_tags: dict[str, str] = {}  # their new digests
-        self._outdated_tasks: list[Task] = []
+        self._rebuilds: list[Rebuild] = []
         self._targets: Targets = {}
         self._directories: CheckoutDirectories | None = None
         self._kept_sources: set[str] = set()  # local paths that become no volumes
@@ -197,8 +197,8 @@ class Deployment:
             options=self._options,
             kept_sources=self._kept_sources,
         )
-        (loaded, self._directories), self._outdated_tasks = await run_both(
-            resolving, self._find_outdated_tasks(client)
+        (loaded, self._directories), self._rebuilds = await run_both(
+            resolving, self._find_rebuilds(client)
         )
         if loaded.refusals:
             raise _build_compose_error(loaded.refusals)
@@ -224,20 +224,33 @@ class Deployment:
             await list_unused_names(client, project, old_source, is_requested=is_requested)
         )
         if self._options.has_compose_meaning:
-            self._recreated.update(task.slot.service for task in self._outdated_tasks)
-        kept = (task for task in self._outdated_tasks if task.slot.service not in self._recreated)
-        self.notices.add(describe_rebuilt_images(kept))
+            self._recreated.update(item.service for item in self._rebuilds)
+        kept = (item for item in self._rebuilds if item.service not in self._recreated)
+        self.notices.add(describe_rebuilds(kept))
         self._source_change = describe_source_change(name, old_source, self._source)
         self._source = inherit_remotes(old_source, self._source)
         return self._source_change
 
-    async def _find_outdated_tasks(self, client: Client) -> list[Task]:
-        """Return the tasks whose tag was built anew on their node."""
+    async def _find_rebuilds(self, client: Client) -> list[Rebuild]:
+        """Return the services whose tag was built anew on their node."""
         if self._deployed is None or self._options.no_recreate:
             return []
         names = self._selected_services
         services = (spec for spec in self.loaded.project.services if spec.name in names)
-        return await find_outdated_tasks(client, services, self._deployed)
+
+        async def find_own_node() -> str:
+            return next(iter((await fetch_cluster_facts(client, None)).local_node_identifiers), "")
+
+        return await find_rebuilds(client, services, self._deployed, find_own_node)
+
+    async def _keep_images(self, client: Client) -> tuple[RunningImage, ...]:
+        """Return the images before and after a rebuild, once their nodes have tagged them."""
+        if not self._rebuilds or self._options.dry_run:
+            return ()
+        name, names_new = self.loaded.project.name, self._options.has_compose_meaning
+        return await keep_images(
+            client, name, self._rebuilds, self._output.warn, names_new=names_new
+        )
 
     async def _use_stored_secrets(self, client: Client, deployed: ProjectSpec | None) -> None:
         services, kind = self.select_services().project.services, NoticeKind.STORED_SECRET
@@ -555,9 +568,7 @@ class Deployment:
         orphans = self.loaded.list_orphans(self._deployed)
         is_whole = {spec.name for spec in project.services} >= self.loaded.declared_services
         source = await self._record_notices(client)
-        outdated = self._outdated_tasks
-        if outdated and not options.dry_run:
-            await tag_running_images(client, outdated, output.warn)
+        running_images = await self._keep_images(client)
 
         def write(*, dry_run: bool) -> Awaitable[ApplyProjectResponse]:
             return retry_after_removal(
@@ -572,7 +583,7 @@ class Deployment:
                         stop_grace_s=options.stop_grace_s,
                         with_risks=options.dry_run,
                         summarizes_risks=options.dry_run and self.notices.is_brief,
-                        running_images=list_running_images(outdated) if outdated else (),
+                        running_images=running_images,
                     ),
                     remove_absent_services=self._removes_orphans and is_whole,
                     removed=[f"services.{name}" for name in orphans if self._removes_orphans],

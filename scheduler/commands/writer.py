@@ -122,7 +122,12 @@ class Writer:
                 f"the time to stop must be from 0 to {STOP_GRACE_S_MAX} s",
                 context={"field": "write.stop_grace_s"},
             )
-        if not all(is_digest(image.image_id) for image in options.running_images):
+        images = tuple(
+            RunningImage(image.service, image.revision, image.image_id, image.next_image_id)
+            for image in options.running_images
+        )
+        ids = (id_ for image in images for id_ in (image.image_id, image.next_image_id) if id_)
+        if not all(map(is_digest, ids)):
             raise InvalidRequest(
                 "the id of a running image must be a sha256 digest",
                 context={"field": "write.running_images"},
@@ -147,10 +152,7 @@ class Writer:
             partial(observed_outcome, state),
             task_id=TaskId(id_text(for_task)) if len(for_task) == ID_BYTES else None,
             stop_grace_s=options.stop_grace_s if options.HasField("stop_grace_s") else None,
-            running_images=tuple(
-                RunningImage(image.service, image.revision, image.image_id)
-                for image in options.running_images
-            ),
+            running_images=images,
         )
 
     async def _dry_run(

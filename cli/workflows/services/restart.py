@@ -12,8 +12,8 @@ from dray.cli.base.arguments import has_compose_meaning
 from dray.errors import DrayError
 from dray.model import ProjectSpec, ServiceSpec
 from dray.views import ChangeKind
-lazy from dray.deploy.images.previous_images import list_running_images, tag_running_images
-lazy from dray.deploy.images.rebuilt_tags import find_outdated_tasks
+lazy from dray.deploy.images.previous_images import keep_images
+lazy from dray.deploy.images.rebuilt_tags import find_rebuilds
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -75,8 +75,7 @@ async def _keep_running_images(
     client: Client, context: Context, project: str, specs: Sequence[ServiceSpec], write: Write
 ) -> Write:
     """Return the options with which a rollback returns to an image whose tag was built anew."""
-    outdated = await find_outdated_tasks(client, specs, ProjectSpec(project, tuple(specs)))
-    if not outdated:
+    rebuilds = await find_rebuilds(client, specs, ProjectSpec(project, tuple(specs)))
+    if not rebuilds:
         return write
-    await tag_running_images(client, outdated, context.warn)
-    return replace(write, running_images=list_running_images(outdated))
+    return replace(write, running_images=await keep_images(client, project, rebuilds, context.warn))

@@ -281,9 +281,9 @@ class WriteOptions(_message.Message):
     """
     @_builtins.property
     def running_images(self) -> _containers.RepeatedCompositeFieldContainer[Global___RunningImage]:
-        """Images that tasks still run, although their tag names another one now. If an apply or a restart
-        replaces these tasks, their revisions name that image from then on, so that a rollback returns
-        to it. An older scheduler ignores it.
+        """Images that tasks still run, although their tag names another one now. If an apply, a restart
+        or a revert replaces these tasks, their revisions name that image from then on, so that a
+        rollback returns to it. An older scheduler ignores it.
         """
 
     def __init__(
@@ -323,22 +323,28 @@ class RunningImage(_message.Message):
     SERVICE_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
     IMAGE_ID_FIELD_NUMBER: _builtins.int
+    NEXT_IMAGE_ID_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """The service's name in the project."""
     revision: _builtins.int
-    """The newest revision that the tasks match, as in `Task.runs_revision`."""
+    """The newest revision that the tasks match, as in `Task.runs_revision`; 0: the service's newest."""
     image_id: _builtins.str
-    """The image's id in their node's engine: "sha256:" and 64 hexadecimal digits."""
+    """The image's id in their node's engine: "sha256:" and 64 hexadecimal digits. Empty: unknown."""
+    next_image_id: _builtins.str
+    """The id of the image that the tag names now, which the new revision is to name. A node must have
+    it under the name from `dray.images.imported_reference`. Empty: the revision has only the tag.
+    """
     def __init__(
         self,
         *,
         service: _builtins.str = ...,
         revision: _builtins.int = ...,
         image_id: _builtins.str = ...,
+        next_image_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_id", b"image_id", "revision", b"revision", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_id", b"image_id", "next_image_id", b"next_image_id", "revision", b"revision", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -887,7 +887,7 @@ def revert_service(
         snapshot,
         call,
         dataclasses.replace(record, spec=merged),
-        {service: edit},
+        name_running_images(snapshot, project, {service: edit}, call.running_images),
         lambda _, changes: RevertServiceResponse(service=changes[0]),
     )
 

@@ -104,6 +104,15 @@ services:
       placement: {constraints: [node.hostname == host1]}
       update_config: {order: stop-first, failure_action: rollback, monitor: 2s}
       rollback_config: {monitor: 0s}
+    depends_on: {migrate: {condition: service_completed_successfully}}
+    volumes: ["log:/log:ro"]
+  migrate:
+    image: rebuilt:1
+    pull_policy: never
+    command: sh -c 'echo $$WORD >/log/word'
+    volumes: ["log:/log"]
+    deploy: {placement: {constraints: [node.hostname == host1]}}
+volumes: {log: {}}
 """
 
 
@@ -121,13 +130,20 @@ def test_a_rollback_returns_to_the_image_from_before_a_docker_build(
         host.docker.images.prune()
         return status
 
-    def read_word() -> str:
-        return cluster.dray("exec", "shop/web", "sh", "-c", "echo $WORD").strip()
+    def read_words() -> list[str]:
+        """Return the build that serves, and the one whose migration ran last."""
+        return cluster.dray("exec", "shop/web", "sh", "-c", "echo $WORD; cat /log/word").split()
 
-    assert (deploy("one"), deploy("two"), read_word()) == (0, 0, "two")
-    assert (deploy("three", "exit 1"), read_word()) == (1, "two")
-    cluster.dray("revert", "shop/web", "1")
-    assert read_word() == "one"
-    assert (deploy("four"), read_word()) == (0, "four")
+    assert (deploy("one"), deploy("two"), read_words()) == (0, 0, ["two", "two"])
     cluster.dray("revert", "-p", "shop")
-    assert read_word() == "one"
+    assert read_words() == ["one", "one"]
+    assert (deploy("three", "exit 1"), read_words()) == (1, ["one", "three"])
+    cluster.dray("revert", "shop/web", "2")
+    assert read_words()[0] == "two"
+    cluster.dray("stop", "shop/web")
+    assert (deploy("four"), read_words()) == (0, ["four", "four"])
+    running = host.containers("dray.project=shop", "dray.service=web")
+    cluster.dray("compose", "-f", str(file), "up", "-d", on=host)
+    assert host.containers("dray.project=shop", "dray.service=web") == running
+    cluster.dray("revert", "shop/web")
+    assert read_words()[0] == "two"

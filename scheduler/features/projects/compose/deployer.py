@@ -18,7 +18,7 @@ from dray.deploy.directories.shipping import Shipping
 from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.images.previous_images import list_running_images
-from dray.deploy.images.rebuilt_tags import describe_rebuilt_images, find_outdated_tasks
+from dray.deploy.images.rebuilt_tags import describe_rebuilds, find_rebuilds
 from dray.errors import DrayError, InvalidRequest
 from dray.model import ProjectSpec
 from dray.scheduler.access.core.permissions import Right, Rule
@@ -170,9 +170,9 @@ class ComposeDeployer(Handlers):
         snapshot = self._environment.mirror.snapshot
         if project.name in snapshot.projects:
             deployed = project_spec(snapshot, project.name)
-            outdated = await find_outdated_tasks(calls, project.services, deployed)
-            notices += describe_rebuilt_images(outdated)
-            for image in list_running_images(outdated):
+            rebuilds = await find_rebuilds(calls, project.services, deployed)
+            notices += describe_rebuilds(rebuilds)
+            for image in list_running_images(rebuilds):
                 request.write.running_images.add(**image._asdict())
         warnings += format_notices(notices, is_labelled=False)
         if not request.write.dry_run:

@@ -12,7 +12,7 @@ from dray.compose import Build, Loaded
 from dray.deploy.images import published
 from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.image_pins import pin_images
-from dray.deploy.images.rebuilt_tags import find_outdated_tasks
+from dray.deploy.images.rebuilt_tags import find_rebuilds
 from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
 from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
 from dray.views import (
@@ -280,12 +280,37 @@ async def test_a_rebuild_counts_only_on_the_node_of_a_task(deployed) -> None:
         ({"n1": rebuilt}, ["n1"]),
     ):
         cluster.tagged = tagged
-        outdated = await find_outdated_tasks(cluster, [web("app")], project)
-        assert [task.node_name for task in outdated] == expected
+        outdated = await find_rebuilds(cluster, [web("app")], project)
+        assert [item.node for item in outdated] == expected
     pinned = ProjectSpec("shop", (web("app", ImagePin(OLD, 1.0)),))
-    assert not await find_outdated_tasks(cluster, [web("app")], pinned)
+    assert not await find_rebuilds(cluster, [web("app")], pinned)
     cluster.running_reference = "app:earlier"  # as after the rollback of another tag
-    assert not await find_outdated_tasks(cluster, [web("app")], project)
+    assert not await find_rebuilds(cluster, [web("app")], project)
+
+
+@pytest.mark.parametrize(
+    ("migration", "web_image", "expected"),
+    [
+        ("app", BUILT, ["web", "migrate"]),
+        ("app", ImageInfo(image_id=NEW), []),
+        (f"app:latest-compose-dray-{'1' * 12}", ImageInfo(image_id=NEW), ["migrate"]),
+        (f"app:latest-compose-dray-{'2' * 12}", ImageInfo(image_id=NEW), []),
+        (f"app:latest-compose-dray-{'1' * 12}", None, ["migrate"]),
+        ("app", None, []),
+    ],
+)
+async def test_a_completed_migration_follows_the_rebuild_of_its_tag(migration, web_image, expected):
+    """It has no container, and would otherwise migrate with the previous release."""
+    cluster, files = MovedTagClient(), [web("app"), replace(web("app"), name="migrate")]
+    project = ProjectSpec("shop", (web("app"), replace(web(migration), name="migrate")))
+    cluster.running, cluster.running_reference = {"n1": web_image} if web_image else {}, "app"
+    cluster.tagged = {"n1": ImageInfo(image_id=NEW)}
+
+    async def find_own_node():
+        return "n1"
+
+    rebuilds = await find_rebuilds(cluster, files, project, find_own_node)
+    assert [(item.service, item.new_id) for item in rebuilds] == [(name, NEW) for name in expected]
 
 
 @pytest.mark.parametrize(

@@ -40,9 +40,9 @@ class Shop(Cluster):
         request = projects.ApplyRequest(ProjectSpec("shop", services), force_replace=is_forced)
         return self.write(projects.apply_project(self.snapshot, request, call))
 
-    def rebuild(self, revision, image_id, **options):
+    def rebuild(self, revision, image_id, next_image_id="", **options):
         """Replace the tasks of a revision, as `dray compose up` does after a `docker build`."""
-        running = (RunningImage("web", revision, image_id),)
+        running = (RunningImage("web", revision, image_id, next_image_id),)
         return self.apply(self.web, running=running, is_forced=True, **options)
 
     def list_revisions(self):
@@ -65,6 +65,35 @@ def test_each_rebuild_is_a_release_that_a_revert_undoes():
     reply = shop.write(revert_project(shop.snapshot, "shop", call_as("root")))
     assert [(c.service, c.kind) for c in reply.services] == [("web", ChangeKind.REPLACED)]
     assert shop.list_images()[-1] == SECOND_NAME
+
+
+def test_the_rebuild_of_a_stopped_service_is_a_release_too():
+    """Its start is only an update of the replicas otherwise."""
+    shop = Shop()
+    shop.apply(shop.web.scaled(0))
+    started = replace(shop.web, task=replace(shop.web.task, force=1))
+    shop.apply(started, running=(RunningImage("web", 2, FIRST, SECOND),))
+    assert shop.list_images() == [FIRST_NAME, FIRST_NAME, SECOND_NAME]
+    shop.write(revert_project(shop.snapshot, "shop", call_as("root")))
+    assert shop.list_images()[-1] == FIRST_NAME
+    assert not shop.list_revisions()[0].spec.is_stopped
+
+
+def test_a_revert_never_returns_to_a_stop():
+    """With nothing else to return to, it would stop a healthy service."""
+    shop = Shop()
+    shop.apply(shop.web.scaled(0))
+    shop.apply(shop.web)
+    assert choose_rollback_revision(shop.list_revisions()).revision == 1
+
+
+def test_a_revert_names_the_build_that_it_replaces():
+    """A later build must not take its place in the history."""
+    shop = Shop()
+    shop.rebuild(1, FIRST)
+    call = replace(call_as("root"), running_images=(RunningImage("web", 2, SECOND),))
+    shop.write(projects.revert_service(shop.snapshot, "shop", "web", None, call))
+    assert shop.list_images() == [FIRST_NAME, SECOND_NAME, FIRST_NAME]
 
 
 @pytest.mark.parametrize("reported", [1, 2])
