@@ -85,22 +85,26 @@ async def keep_reverted_images(
 async def _tag_new_images(
     client: Client, project: str, rebuilds: Collection[Rebuild]
 ) -> dict[str, str]:
-    """Return the ids by tag. Where the nodes' tags differ, each node goes on using its own."""
+    """Return the ids by tag. Where the nodes' tags may differ, each node goes on using its own."""
     nodes = (await client.list_nodes()).nodes
-    names = [node.record.name for node in nodes if node.condition is NodeCondition.READY]
+    if any(node.condition is not NodeCondition.READY for node in nodes):
+        return {}
+    names = [node.record.name for node in nodes]
     collector, slots = (
         ImageLookupCollector(client, project, {}),
         asyncio.Semaphore(_CONCURRENT_LOOKUPS_MAX),
     )
     ids: dict[str, set[str]] = {item.tag: set() for item in rebuilds}
 
-    async def look_up(node: str) -> None:
+    async def look_up(node: str) -> bool:
         async with slots:
             images = await collector.inspect_local_images(node, map(ImageLookup, ids))
         for lookup, image in images.items():
             ids[lookup.reference].add(image.image_id)
+        return len(images) == len(ids)
 
-    await asyncio.gather(*map(look_up, names))
+    if not all(await asyncio.gather(*map(look_up, names))):
+        return {}
     agreed = {(r.node, r.tag, r.new_id) for r in rebuilds if ids[r.tag] - {""} == {r.new_id}}
     return {
         tag: image_id

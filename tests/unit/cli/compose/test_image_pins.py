@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -12,7 +13,8 @@ from dray.compose import Build, Loaded
 from dray.deploy.images import published
 from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.image_pins import pin_images
-from dray.deploy.images.rebuilt_tags import find_rebuilds
+from dray.deploy.images.previous_images import keep_images
+from dray.deploy.images.rebuilt_tags import Rebuild, find_rebuilds
 from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
 from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
 from dray.views import (
@@ -311,6 +313,21 @@ async def test_a_completed_migration_follows_the_rebuild_of_its_tag(migration, w
 
     rebuilds = await find_rebuilds(cluster, files, project, find_own_node)
     assert [(item.service, item.new_id) for item in rebuilds] == [(name, NEW) for name in expected]
+
+
+@pytest.mark.parametrize(("other", "expected"), [("none", NEW), ("older", ""), ("silent", "")])
+async def test_a_new_build_is_named_only_if_no_node_can_have_another(other, expected):
+    """A replica on such a node would make the next `up` take the older image for a rebuild."""
+    cluster, built = MovedTagClient(), ImageInfo(image_id=NEW, layers=(OLD,))
+    cluster.tagged, cluster.running = {"n1": built}, {"n1": built}
+    cluster.load_image = AsyncMock()
+    if other == "older":
+        cluster.tagged["n2"] = ImageInfo(image_id=OLD)
+    elif other == "silent":
+        cluster.errors["n2"] = TimeoutError()
+    rebuilds = [Rebuild("web", 1, "n1", "app", "", NEW)]
+    (image,) = await keep_images(cluster, "shop", rebuilds, cluster.warnings.append, names_new=True)
+    assert image.next_image_id == expected
 
 
 @pytest.mark.parametrize(
