@@ -22,7 +22,6 @@ from dray.images import abbreviate_digests
 from dray.views import StorageAnswer, StoredImage, StoredVolume
 
 NODE_NAMES_SHOWN_MAX: Final = 3
-IMAGES_SHOWN_MAX: Final = 10  # of one node, before they are removed
 SHORT_ID_LENGTH: Final = 12  # characters, as Docker shows
 
 
@@ -214,15 +213,12 @@ def _stale_copy_note(volume: StoredVolume) -> tuple[str, ...]:
 
 
 def prune_lines(prune: NodePrunePlan) -> list[str]:
-    """List what would be pruned from a node, for the confirmation prompt."""
+    """List everything that would be pruned from a node, since an image may be the only copy."""
     lines = [f"{prune.node}: {pluralize(len(prune.images), 'image')}"]
     if prune.cache_bytes:
         lines[0] += f", {format_size(prune.cache_bytes)} of build cache"
-    names = prune.image_references
-    lines += [f"    {name}" for name in names[:IMAGES_SHOWN_MAX]]
-    if len(names) > IMAGES_SHOWN_MAX:
-        lines.append(f"    and {len(names) - IMAGES_SHOWN_MAX} more")
-    if prune.volumes:  # all are named, since their data is lost
+    lines += [f"    {name}" for name in prune.image_references]
+    if prune.volumes:
         lines[0] += f", {pluralize(len(prune.volumes), 'volume')} with all data"
         lines += [
             f"    {volume_display_name(volume)}{_mount_note(volume)}" for volume in prune.volumes

@@ -71,5 +71,6 @@ def test_prune_lists_unused_images_and_refuses_to_run_without_yes(cluster: Clust
     assert {("host1", "spare:1"), ("host2", "spare:1")} <= tags
     assert {each["node"] for each in cluster.json("system", "df")} == {"host1", "host2"}
     status, said, why = cluster.try_dray("system", "prune", "--all", "host1")
-    assert (status, "--yes" in why, "spare:1" in said) == (2, True, True)
-    assert "busybox" not in said
+    assert (status, "--yes" in why) == (2, True)
+    assert "spare:1" in said.split()
+    assert "dray-test/busybox:1" not in said.split()

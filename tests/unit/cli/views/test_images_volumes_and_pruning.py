@@ -48,6 +48,14 @@ def test_images_of_current_and_rollback_revisions_are_not_pruned() -> None:
     assert prune.images == (OLD, BARE)
 
 
+def test_the_prompt_names_every_image_that_would_be_removed() -> None:
+    """Old builds must not hide an image that the user built and cannot pull again."""
+    tags = [*(f"web:{number}" for number in range(30)), "tool:1"]
+    images = tuple(StoredImage(f"sha256:{tag}", (tag,)) for tag in tags)
+    (prune,) = plan_prune({"n1": StorageAnswer(images)}, (), is_all=True)
+    assert [line.strip() for line in prune_lines(prune)] == ["n1: 31 images", *tags]
+
+
 def test_a_volume_is_found_by_its_compose_or_docker_name() -> None:
     """That of its file and Docker's; volumes of others have only the latter."""
     ours, theirs = StoredVolume("shop_data", project="shop", key="data"), StoredVolume("data")
