@@ -176,6 +176,7 @@ def test_a_later_format_1_cluster_upgrades_without_replacing_containers(
             cluster.end()
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_rollback_adopts_a_container_that_has_started_several_times(
     lab_factory: LabFactory, tmp_path: Path
@@ -234,6 +235,7 @@ def test_a_rollback_adopts_a_container_that_has_started_several_times(
             cluster.end()
 
 
+@pytest.mark.slow
 def test_an_upgrade_keeps_the_earlier_file_of_a_rolled_back_service(
     lab_factory: LabFactory, tmp_path: Path
 ) -> None:

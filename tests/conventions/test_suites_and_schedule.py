@@ -36,12 +36,13 @@ def test_every_test_is_in_one_part_which_runs_in_its_suite():
             assert chosen <= part.suites, path
 
 
-def test_every_test_that_the_guarantees_name_is_in_the_main_suite():
+def test_every_test_that_the_guarantees_name_is_in_the_main_suite_unless_it_is_slow():
     """A citation in another form would leave its test out unnoticed."""
     named = set(re.findall(r"`(test_\w+)`", suites.GUARANTEES.read_text()))
     cited = suites.read_cited_tests()
     assert named == {name for _, name in cited}
     assert {suites.choose_suite(path, name) for path, name in cited} == {suites.Suite.MAIN}
+    assert {suites.choose_suite(*test, is_slow=True) for test in cited} == {suites.Suite.REST}
 
 
 @pytest.mark.parametrize("cores", [1, 2, 8])

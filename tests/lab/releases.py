@@ -86,10 +86,11 @@ def python_prefix() -> Path:
     return made_once(f"{PYTHON}-{_key(FORMAT + given)}", _make_python)
 
 
-def main() -> int:
-    """Make what hosts of all releases need, and say which of them this machine cannot have."""
+def main(*suites: str) -> int:
+    """Make what hosts of these releases (default: all) need, and name those that cannot be had."""
+    suites = suites or SUITES
     with ThreadPoolExecutor() as pool:
-        missing = dict(zip(SUITES, pool.map(_reason_against, SUITES), strict=True))
+        missing = dict(zip(suites, pool.map(_reason_against, suites), strict=True))
     for suite, reason in missing.items():
         if reason:
             print(f"note: tests run without hosts of {suite}: {reason}")

@@ -13,7 +13,9 @@ from tests.support.plugins.suites import Suite, find_suites
 
 PYTHON: Final = sys.executable
 BIN: Final = Path(sys.executable).parent
-MAKE_RELEASES: Final = "import sys; from tests.lab import releases; sys.exit(releases.main())"
+MAKE_RELEASES: Final = (
+    "import sys; from tests.lab import releases; sys.exit(releases.main(*sys.argv[1:]))"
+)
 SOAK_ARGUMENTS: Final = ("--seed", "58", "--minutes", "2", "--logs", ".dev/soak")
 SOURCES: Final = ("dray", "proto")  # dray has links to the programs
 SCRIPTS: Final = (
@@ -128,12 +130,18 @@ COVERAGE: Final = Layer(
 )
 LAYERS: Final = (
     # The file systems of other Debian releases, for hosts of the lab: fetched while others compute.
+    # The main suite needs only one, for the upgrade from format 1.
+    Layer(
+        "releases",
+        lambda: [PYTHON, "-c", MAKE_RELEASES, "bookworm"],
+        needs_root=True,
+        part="bookworm",
+    ),
     Layer(
         "releases",
         lambda: [PYTHON, "-c", MAKE_RELEASES],
-        limit_s=900,
         needs_root=True,
-        suites=frozenset(Suite),
+        suites=frozenset({Suite.REST}),
     ),
     _static("format", str(BIN / "ruff"), "format", "--check", "--quiet", "--diff", "."),
     _static("lint", str(BIN / "ruff"), "check", "--quiet", "--output-format=concise", "."),
@@ -148,7 +156,7 @@ LAYERS: Final = (
     *_split(_tests("simulation", 4500), "gossip", "replication"),
     COVERAGE,
     *_split(_tests("contract", 2700, root=True), "client", labs=("runtime",)),
-    _with_labs(_tests("compatibility", 900, root=True)),
+    *_split(_with_labs(_tests("compatibility", 900, root=True))),
     *_split(
         replace(_tests("integration", 1800, root=True), has_daemons=True),
         "node",

@@ -142,6 +142,7 @@ def _explained(cluster: Cluster, mistake: Mistake) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_each_invalid_request_fails_with_its_status_and_message(
     lab_factory: LabFactory, tmp_path: Path

@@ -281,6 +281,7 @@ def test_the_expectation_table_covers_every_event_and_kind_of_data():
     assert {len(row) for row in TABLE.values()} == {len(KINDS)}
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1200)
 def test_volume_data_matches_the_expectation_table_after_every_event(lab_factory, tmp_path: Path):
     """The kinds and interfaces run side by side, one event after the other."""

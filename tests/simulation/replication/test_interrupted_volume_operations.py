@@ -20,6 +20,7 @@ from tests.simulation.replication.world import run_story
 
 # At once, and when the first or the second command has been executed but its response is under way.
 COMMAND_COUNTS = (0, 1, 2)
+MAIN_FAULT = "leader change"  # the main suite has time for one fault at each step
 
 
 def play(story):
@@ -44,7 +45,7 @@ def test_the_scenarios_cover_every_operation_kind_and_step():
 @pytest.mark.parametrize(
     ("name", "step", "fault"),
     [
-        (name, step.name, fault)
+        pytest.param(name, step.name, fault, marks=() if fault == MAIN_FAULT else pytest.mark.slow)
         for name, scenario in SCENARIOS.items()
         for step, fault in itertools.product(scenario.steps, FAULTS)
         if scenario.call or fault != "client gone"

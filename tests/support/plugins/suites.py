@@ -18,7 +18,6 @@ import pytest
 GUARANTEES: Final = Path(__file__).parents[2] / "GUARANTEES.md"
 DAEMON_DIRECTORIES: Final = ("tests/contract/runtime", "tests/integration", "tests/e2e")
 SIMULATION_DIRECTORY: Final = "tests/simulation"
-COMPATIBILITY_DIRECTORY: Final = "tests/compatibility"
 MAIN_SEEDS: Final = 20
 
 
@@ -38,11 +37,10 @@ def read_cited_tests() -> frozenset[tuple[Path, str]]:
 
 def choose_suite(path: Path, name: str, seed: int = 0, *, is_slow: bool = False) -> Suite:
     """Return the suite of a test. The path is relative to the repository."""
-    if path.is_relative_to(SIMULATION_DIRECTORY) and seed >= MAIN_SEEDS:
+    if is_slow or (path.is_relative_to(SIMULATION_DIRECTORY) and seed >= MAIN_SEEDS):
         return Suite.REST
-    if (path, name) in read_cited_tests() or path.is_relative_to(COMPATIBILITY_DIRECTORY):
-        return Suite.MAIN
-    return Suite.REST if _tests_daemons(path) or is_slow else Suite.MAIN
+    is_cited = (path, name) in read_cited_tests()
+    return Suite.REST if _tests_daemons(path) and not is_cited else Suite.MAIN
 
 
 def find_suites(path: Path) -> frozenset[Suite]:
