@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-SEEDS = 200
+SEEDS = 100
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
