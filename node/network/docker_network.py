@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -83,13 +82,13 @@ class DockerNetworkClient:
 
     async def _has_stopped_containers(self) -> bool:
         """Return whether stopped containers belong to the network."""
-        filters = json.dumps({"network": [DOCKER_NETWORK]})
-        query = {"all": "1", "limit": "1", "filters": filters}
         try:
-            containers = await self._client.call("GET", "/containers/json", query=query)
+            entries = await self._client.list_containers(
+                with_stopped=True, network=[DOCKER_NETWORK]
+            )
         except EngineApiError as error:
             raise _make_engine_error("list the containers of", error) from error
-        return bool(containers)
+        return bool(entries)
 
     async def create(self, network: DockerNetwork) -> None:
         """Create the network, and with it the bridge.

@@ -531,8 +531,7 @@ class DockerRuntime:
             damage = _NOT_FOUND_DAMAGE
         except EngineFailed as err:
             damage = err.message
-        query = {"all": "1", "filters": json.dumps({"id": [container_id]})}
-        for entry in await self._client.call("GET", "/containers/json", query=query):
+        for entry in await self._client.list_containers(with_stopped=True, id=[container_id]):
             if entry["Id"] == container_id and entry.get("State") != "removing":
                 return container_from_list_entry(entry, damage)
         return None
@@ -555,7 +554,7 @@ class DockerRuntime:
     ) -> tuple[Container, ...]:
         """Return all containers of the cluster but some, sorted by name."""
         labels = () if task_id is None else (f"{LABEL_TASK_ID}={task_id}",)
-        entries = await self._list_containers(cluster_id, *labels, all="1")
+        entries = await self._list_containers(cluster_id, *labels, with_stopped=True)
         inspected = await _gather_all(
             [self._inspect_listed(entry) for entry in entries if entry["Id"] not in but]
         )
@@ -572,23 +571,22 @@ class DockerRuntime:
 
     async def list_container_ids(self, cluster_id: ClusterId) -> frozenset[str]:
         """Return the ids of the cluster's containers, running or not."""
-        return frozenset(entry["Id"] for entry in await self._list_containers(cluster_id, all="1"))
+        entries = await self._list_containers(cluster_id, with_stopped=True)
+        return frozenset(entry["Id"] for entry in entries)
 
     async def list_running_health(self, cluster_id: ClusterId) -> Mapping[str, Health]:
         """Return the health of the cluster's running containers by id."""
         return {
             entry["Id"]: health_from_list_entry(entry)
-            for entry in await self._list_containers(cluster_id)
+            for entry in await self._list_containers(cluster_id, with_stopped=False)
         }
 
     async def _list_containers(
-        self, cluster_id: ClusterId, *labels: str, **options: str
+        self, cluster_id: ClusterId, *labels: str, with_stopped: bool
     ) -> list[EngineJson]:
         """Return the engine's list of the cluster's containers that have all these labels."""
-        filters = {"label": [f"{LABEL_CLUSTER_ID}={cluster_id}", *labels]}
-        query = {"filters": json.dumps(filters), **options}
-        entries: list[EngineJson] = await self._client.call("GET", "/containers/json", query=query)
-        return entries
+        required = [f"{LABEL_CLUSTER_ID}={cluster_id}", *labels]
+        return await self._client.list_containers(with_stopped=with_stopped, label=required)
 
     async def read_usage(self, container_ids: tuple[str, ...]) -> tuple[ContainerUsage, ...]:
         """Return the resource use of running containers."""
@@ -844,9 +842,8 @@ class DockerRuntime:
 
     async def list_compose_containers(self, project: str) -> tuple[str, ...]:
         """Return the ids of a `docker compose` project's containers, running or not."""
-        filters = json.dumps({"label": [f"{LABEL_COMPOSE_PROJECT}={project}"]})
-        query = {"all": "1", "filters": filters}
-        entries = await self._client.call("GET", "/containers/json", query=query)
+        label = f"{LABEL_COMPOSE_PROJECT}={project}"
+        entries = await self._client.list_containers(with_stopped=True, label=[label])
         return tuple(entry["Id"] for entry in entries)
 
     async def volume_exists(self, name: str) -> bool:

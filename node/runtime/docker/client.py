@@ -23,7 +23,7 @@ from dray.errors import (
     PeerMisbehaved,
     Unavailable,
 )
-from dray.node.runtime.docker.core.answers import EngineJson
+from dray.node.runtime.docker.core.answers import EngineJson, is_listed_after_removal
 from dray.node.runtime.docker.core.create_request import API_VERSION_MIN, ApiVersion, JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
 from dray.node.runtime.docker.core.routes import Route, parse_route
@@ -119,6 +119,14 @@ class EngineClient:
         return await self._call(
             method, _build_request_target(api, path, query), body, blames_request
         )
+
+    async def list_containers(
+        self, *, with_stopped: bool, **filters: list[str]
+    ) -> list[EngineJson]:
+        """Return the entries of `GET /containers/json`, without those of removed containers."""
+        query = {"filters": json.dumps(filters), **({"all": "1"} if with_stopped else {})}
+        entries = await self.call("GET", "/containers/json", query=query)
+        return [entry for entry in entries if not is_listed_after_removal(entry)]
 
     async def _call(
         self, method: str, target: str, body: JsonObject | None = None, blames_request: bool = False

@@ -36,9 +36,8 @@ class ComposeEngine:
 
     async def list_containers(self, label: str = "") -> list[EngineJson]:
         """Return the containers with a label, or all of them, running or not."""
-        query = {"all": "1", "filters": json.dumps({"label": [label]} if label else {})}
-        entries: list[EngineJson] = await self._client.call("GET", "/containers/json", query=query)
-        return entries
+        filters = {"label": [label]} if label else {}
+        return await self._client.list_containers(with_stopped=True, **filters)
 
     async def inspect(self, container_id: str) -> EngineJson | None:
         """Return a container's description; None: it does not exist."""

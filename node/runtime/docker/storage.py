@@ -56,7 +56,7 @@ async def read_storage(
     images, volumes, containers = await asyncio.gather(
         client.call("GET", "/images/json"),
         client.call("GET", "/volumes"),
-        client.call("GET", "/containers/json", query={"all": "1"}),
+        client.list_containers(with_stopped=True),
     )
     usage = await _read_disk_usage(client) if with_sizes else {}
     users = await _remove_stale_helpers(client, containers)
@@ -115,7 +115,7 @@ class MountLister:
 
     async def list_mounts(self) -> tuple[ContainerMounts, ...]:
         """Return them; see `Runtime.list_mounts`."""
-        containers = await self._client.call("GET", "/containers/json")
+        containers = await self._client.list_containers(with_stopped=False)
         names_by_id = {entry["Id"]: entry.get("Names") for entry in containers}
         if names_by_id != self._names_by_id:
             volumes = await self._client.call("GET", "/volumes")
@@ -327,9 +327,7 @@ class VolumeKeepers:
         return keeper and {"Id": keeper["Id"], "Labels": keeper["Config"].get("Labels")}
 
     async def _list_containers(self, label: str) -> list[EngineJson]:
-        query = {"all": "1", "filters": json.dumps({"label": [label]})}
-        entries: list[EngineJson] = await self._client.call("GET", "/containers/json", query=query)
-        return entries
+        return await self._client.list_containers(with_stopped=True, label=[label])
 
     async def _find(self, kind: str, name: str, suffix: str = "") -> EngineJson | None:
         try:

@@ -29,7 +29,7 @@ QUESTIONS: Final = {
     "ipv6": ("cd /proc/sys/net/ipv6/conf; grep . */accept_ra */forwarding", ""),
     "listeners": ("ss -6Hltun", ""),
     "networks": ("docker network ls --format {{.Name}}", ""),
-    "containers": ("docker ps -aq", ""),
+    "containers": ("docker ps -a --format {{.Names}}", ""),
     "volumes": ("docker volume ls -q", ""),
     "files": (
         "find /etc /var/lib /run -path /var/lib/docker -prune -o -path /var/lib/containerd -prune"

@@ -105,7 +105,7 @@ def left(host: Host) -> dict[str, set[str]]:
     """Return what a task could leave with an engine; the suite's guard watches the machine."""
     api = host.docker.api
     return {
-        "containers": {each["Names"][0] for each in api.containers(all=True)},
+        "containers": {name for each in api.containers(all=True) for name in each["Names"]},
         "volumes": {each["Name"] for each in api.volumes()["Volumes"] or ()},
         "networks": {each["Name"] for each in api.networks()},
     }

@@ -47,6 +47,7 @@ class Endpoint:
     def __init__(self, clock):
         self.containers, self.volumes, self.images, self.execs = {}, {}, {}, {}
         self.fault = None
+        self.stale_entries = []  # listed with the stopped containers, although they are removed
         self._clock = clock
         self._followers = set()
         self._connections = set()
@@ -235,8 +236,8 @@ class Endpoint:
             return has_id and is_shown and texts.issuperset(filters.get("label", ()))
 
         return [
-            {"Id": item["Id"], "Names": [item["Name"]], "Labels": item["Config"]["Labels"]}
+            {"Id": item["Id"], "Names": [item["Name"]] if item["Name"] else []}
             | {"State": item["State"]["Status"], "Status": "", "Mounts": item["Mounts"]}
-            | {"ImageID": item["Image"]}
-            for item in filter(is_listed, self.containers.values())
+            | {"ImageID": item["Image"], "Labels": item["Config"]["Labels"]}
+            for item in filter(is_listed, (*self.containers.values(), *self.stale_entries))
         ]

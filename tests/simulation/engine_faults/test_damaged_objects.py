@@ -8,6 +8,7 @@ from dray.cluster.replication import ReplicaAction, ReplicaCommand
 from dray.errors import FailedPrecondition
 from tests.simulation.engine_faults.endpoint import Fault
 from tests.simulation.engine_faults.node import run_on_node
+from tests.support.clusters.node_agent import CLUSTER
 
 AGENT_FILES = ("abandoned-containers.json", "assignment.json", "tasks.json")
 
@@ -51,6 +52,28 @@ def test_a_damaged_container_stays_is_named_and_gets_a_successor(
             assert list_abandoned(node) == ["blog"]
             del engine.containers[old_id]
             await node.wait_for(lambda: not node.rig.agent.damaged.reported, 10)
+
+    run_on_node(scenario, tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("status", ["removing", "dead"])
+def test_a_removed_container_that_docker_still_lists_is_ignored(status, tmp_path, monkeypatch):
+    """Not even `docker rm` removes the entry, so its volumes would stay in use."""
+
+    async def scenario(node):
+        engine = node.engine
+        async with node.rig.daemon():
+            old = engine.containers[await start_projects(node)]
+            await node.assign(shop=1)
+            await node.wait_for(lambda: node.rig.report(2) is None, 30)
+        stale = old | {"Name": "", "State": old["State"] | {"Status": status}}
+        engine.stale_entries.append(stale)
+        async with node.rig.daemon():
+            storage = await node.runtime.list_storage(with_sizes=False)
+            assert [item.users for item in storage.volumes if item.name == "blog_2"] == [()]
+            assert await node.runtime.list_container_ids(CLUSTER) == {
+                key for key, _ in engine.list_running("shop")
+            }
 
     run_on_node(scenario, tmp_path, monkeypatch)
 

@@ -145,6 +145,8 @@ def containers(sockets: Iterable[str]) -> set[Thing]:
     found = set()
     for path in sorted(set(sockets)):
         for container in _get(path, "/containers/json?all=1"):
+            if not container["Names"]:  # Docker 20.10 can go on listing a removed container
+                continue
             text = f"{container['Id'][:12]} {container['Names'][:1]} {container['Image']} on {path}"
             found.add(Thing("container", f"{path}:{container['Id']}", text))
     return found

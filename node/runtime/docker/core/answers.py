@@ -118,6 +118,15 @@ def container_from_inspect(data: EngineJson) -> Container:
     )
 
 
+def is_listed_after_removal(entry: EngineJson) -> bool:
+    """Return whether an entry of `GET /containers/json` is all that remains of a container.
+
+    If Docker 20.10 saves a container's state while it removes the container, it lists it again
+    until the engine restarts. Only a completed removal releases the name.
+    """
+    return entry.get("Names") == [] and entry.get("State") in ("removing", "dead")
+
+
 def container_from_list_entry(entry: EngineJson, damage: str) -> Container:
     """Return what `GET /containers/json` says of a container that the engine does not describe.
 
