@@ -101,6 +101,13 @@ def test_a_service_converges_once_nodes_confirm_its_published_ports(
     assert service.unpublished_nodes == lacking
 
 
+def test_a_stopped_service_converges_once_the_leader_has_forgotten_its_ended_tasks():
+    """Until then, a move or a restore that follows `dray stop` would be refused."""
+    stopped, ended = [a_service(replicas=0)], AttemptReport(task_id(1), 1, AttemptState.STOPPED)
+    assert not view(stopped, [a_task(1, stop=True)], [ended]).is_converged
+    assert view(stopped, [], [ended]).is_converged
+
+
 def test_an_unconfirmed_port_becomes_a_warning_after_the_confirmation_timeout():
     """Then it is a warning, unless no node has confirmed."""
     late = {"now_unix_s": CONFIRMATION_TIMEOUT_S}
