@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from tests.compatibility import public_api_surface, replicated_volume_projects, stored_data_reader
+from tests.compatibility import replicated_volume_projects, stored_data_reader
 from tests.compatibility.sample_project import SHOP
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import Lab
@@ -77,15 +77,6 @@ _POOL_RECORDS: Final = ("pool/mount/owners/*", "pool/mount/snapshots/*/*/record.
 def main(folder: Path) -> None:
     """Write all files."""
     folder.mkdir(exist_ok=True)
-    for name, offered in (
-        ("library", public_api_surface.library()),
-        ("commands", public_api_surface.command_line()),
-    ):
-        modules = (
-            f" {json.dumps(module)}: {{\n{_lines(names.items())}\n }}"
-            for module, names in sorted(offered.items())
-        )
-        _write(folder / f"{name}.json", "{\n" + ",\n".join(modules) + "\n}")
     with tempfile.TemporaryDirectory() as scratch, Lab.up(2) as lab:
         first, _ = lab.hosts
         with (

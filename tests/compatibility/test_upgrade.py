@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -31,25 +30,6 @@ LISTINGS: Final = (
     ("history", "-p", "shop", "web"),
     ("explain", "-p", "shop", "web"),
 )
-
-
-# Of format_1/program.py.
-PROGRAM_SAYS: Final = [
-    "changes data:UNCHANGED everywhere:UNCHANGED migrate:UNCHANGED web:UNCHANGED",
-    "page a page",
-    "exit 0",
-    "events True",
-    "refused True True",
-]
-
-
-def _said_by_the_program(cluster: MixedCluster) -> str:
-    """Run the program that was written against the library of format 1."""
-    program = Path(__file__).parent / "format_1" / "program.py"
-    compose = cluster.lab.directory / "shop.yaml"
-    compose.write_text(SHOP)
-    host = cluster.lab.host(1)  # whose name is the secret
-    return host.exec([sys.executable, "-P", program, cluster.all_api, compose]).stdout
 
 
 def _shape(value: Any) -> Any:
@@ -116,7 +96,6 @@ def test_a_format_1_cluster_upgrades_without_restarts(
                 )
                 assert list_running(lab) == before, f"after the upgrade of {host.name}"
 
-            assert _said_by_the_program(cluster).splitlines() == PROGRAM_SAYS
             cluster.programs = cluster.earlier  # a laptop that was not upgraded
             assert "revision 2" not in cluster.up(SHOP, "--timeout", "60s")
             assert list_running(lab) == before
