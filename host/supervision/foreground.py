@@ -34,7 +34,7 @@ async def run_daemons(layout: HostLayout, report: Callable[[str], None]) -> None
         if not any(daemon.name == name for daemon in daemons):
             return ""  # a daemon of a later release
         match verb:
-            case "has" | "can-try":
+            case "has" | "can-try":  # the previous release asks "has" before some requests
                 return name
             case "try":
                 return str(await supervisor.restart_on_trial(name, argument))

@@ -40,9 +40,6 @@ UNIT_NOT_LOADED_EXIT_CODE: Final = 5  # exit status of `systemctl stop` for an u
 IGNORE_DEPENDENCIES_FLAG: Final = "--job-mode=ignore-dependencies"
 FIRST_SOCKET_FD: Final = 3  # the first descriptor that systemd passes: `sd_listen_fds`
 PACKAGED_UNITS_DIRECTORY: Final = Path(__file__).parents[1] / "units"
-# `dray daemon` keeps running through an upgrade. An older release exits, with all its daemons, when
-# it is asked to start one that it does not know.
-_DAEMONS_OF_ALL_RELEASES: Final = frozenset({"etcd", "scheduler", "node"})
 
 
 class ServiceManager(Protocol):
@@ -252,18 +249,16 @@ class ForegroundServiceManager:
         return await send_control_request(self._control_socket_path, "") is not None
 
     async def start(self, name: str) -> None:
-        """Let `dray daemon` start a daemon now; without it, or for an unknown one, do nothing."""
-        if await self._supervisor_knows_daemon(name):
-            await send_control_request(self._control_socket_path, f"start {name}")
+        """Let `dray daemon` start a daemon now; without it, do nothing."""
+        await send_control_request(self._control_socket_path, f"start {name}")
 
     async def stop(self, name: str) -> None:
         """Stop a daemon until it is started again, or its settings are recreated."""
         await send_control_request(self._control_socket_path, f"stop {name}")
 
     async def restart(self, name: str) -> None:
-        """Restart a daemon, if `dray daemon` knows it."""
-        if await self._supervisor_knows_daemon(name):
-            await send_control_request(self._control_socket_path, f"restart {name}")
+        """Let `dray daemon` restart a daemon."""
+        await send_control_request(self._control_socket_path, f"restart {name}")
 
     async def restart_if_running(self, name: str) -> None:
         """Restart a daemon; `dray daemon` runs all that have settings."""
@@ -277,11 +272,6 @@ class ForegroundServiceManager:
         """Return the end of a daemon's log; an empty text if it runs."""
         response = await send_control_request(self._control_socket_path, f"failure {name}")
         return "nothing starts it on this host: run `dray daemon`" if response is None else response
-
-    async def _supervisor_knows_daemon(self, name: str) -> bool:
-        return name in _DAEMONS_OF_ALL_RELEASES or bool(
-            await send_control_request(self._control_socket_path, f"has {name}")
-        )
 
 
 def detect_service_manager(layout: HostLayout) -> ServiceManager:

@@ -201,17 +201,10 @@ class SupervisorTrials:
 
     async def check(self, name: str) -> None:
         """Refuse unless a `dray daemon` runs that knows trials."""
-        response = await send_control_request(self._socket, f"can-try {name}")
-        if response is None:
+        if not await send_control_request(self._socket, f"can-try {name}"):
             raise FailedPrecondition(
-                "neither systemd nor `dray daemon` runs this host's daemons", hint=_BY_HAND
-            )
-        if not response:
-            raise FailedPrecondition(
-                "the `dray run` or `dray daemon` of an earlier release runs here, and starts only "
-                "its own Python",
-                hint="stop it, run `dray install --activate --force` from the bundle, and start "
-                "`dray daemon` at once",
+                "neither systemd nor a supported `dray daemon` runs this host's daemons",
+                hint=_BY_HAND,
             )
 
     async def start(self, name: str, python: Path) -> int:

@@ -1,7 +1,7 @@
-"""Carries port ranges in `ServiceFacts.published`, in a form that older releases accept.
+"""Carries port ranges in `ServiceFacts.published`, whose format has no field for them.
 
 A range's last port travels as `published_end`, which is unused once the scheduler has chosen the
-ports. An older node publishes only the first port, and so does not confirm the service's ports.
+ports.
 """
 
 from __future__ import annotations

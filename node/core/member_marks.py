@@ -1,4 +1,4 @@
-"""Marks the endpoints of a set's members in gossip, in a form that older releases accept.
+"""Marks the endpoints of a set's members in gossip, whose format has no field for that.
 
 The mark is an alias without a network, as in `dns/core/hostnames.py`, and sorts after a host name.
 A member without a container has a *placeholder*: an endpoint whose address is only in its mark. So

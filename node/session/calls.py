@@ -13,7 +13,7 @@ from dray.clock import Clock
 from dray.cluster.metrics import MetricsDocument
 from dray.cluster.node_messages import GrantClaim
 from dray.convert import to_proto
-from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable, Unimplemented
+from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable
 from dray.names import TaskId, id_bytes, id_text
 from dray.node.agent.singletons import OVERDUE_REMAINING_S, SingletonLeaseManager
 from dray.node.session.channels import ask_schedulers
@@ -24,7 +24,6 @@ FETCH_TIMEOUT_S: Final = 25.0
 _ERROR_BY_STATUS: Final[dict[grpc.StatusCode, type[DrayError]]] = {
     grpc.StatusCode.NOT_FOUND: NotFound,
     grpc.StatusCode.PERMISSION_DENIED: PermissionDenied,
-    grpc.StatusCode.UNIMPLEMENTED: Unimplemented,
 }
 
 RETRY_INTERVAL_S: Final = 1.0  # earlier requests go on: a slow etcd may still complete one
@@ -36,7 +35,6 @@ async def fetch_metrics(session: Session, task_id: TaskId, path: str) -> Metrics
     Raises:
         NotFound: There is no such path or node.
         PermissionDenied: The task may not read metrics.
-        Unimplemented: The leader, or the node in the path, is of an older release.
         Unavailable: There is no leader, or the node in the path does not respond.
     """
     address, identity = session.get_connection().address, session.identity

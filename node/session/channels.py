@@ -88,9 +88,7 @@ async def ask_schedulers(
         async with open_stub(address, tls, insecure=insecure) as stub:
             try:
                 return await stub.RenewGrants(request, timeout=timeout_s)
-            except grpc.aio.AioRpcError as error:
-                if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # only the stream can help
-                    return node_pb2.RenewGrantsResponse()
+            except grpc.aio.AioRpcError:  # any failure counts as no response
                 return None
 
     return await _ask_all(addresses, ask) or node_pb2.RenewGrantsResponse()

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
 import grpc
@@ -13,11 +12,9 @@ from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.names import TaskId, id_bytes
 from dray.node.agent.tasks.images import ArchiveLoader
 from dray.node.session.stream import Session
-from dray.utils.chunks import prepend_chunk
 from dray.utils.grpc_text import describe_grpc_failure
 
 COPY_TIMEOUT_S: Final = 3_600.0
-_NO_SOURCE_STATUS_CODES: Final = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
 
 
 class PeerImages:
@@ -31,7 +28,7 @@ class PeerImages:
         """Have `load` called for each source until it succeeds; see `PeerImageFetcher`.
 
         Raises:
-            NotFound: No node has it, or the leader is of a release that copies none.
+            NotFound: No node has it.
             Unavailable: There is no leader, or the copy was interrupted.
             DrayError: As `load`.
         """
@@ -46,9 +43,7 @@ class PeerImages:
 
         self._loaders[task_id] = load_transfer
         try:
-            async with contextlib.aclosing(self._call_leader(task_id, held_chains)) as pieces:
-                if (first := await anext(pieces, None)) is not None:  # from an older leader
-                    await load(prepend_chunk(first, pieces))
+            await self._call_leader(task_id, held_chains)
         except Unavailable as error:
             raise refusals.get(error.message, error) from None
         finally:
@@ -60,10 +55,8 @@ class PeerImages:
             raise FailedPrecondition("the task no longer waits for its image")
         await load(archive)
 
-    async def _call_leader(
-        self, task_id: TaskId, held_chains: Sequence[str]
-    ) -> AsyncGenerator[bytes]:
-        """Yield the leader's response, on a connection that delays no assignment."""
+    async def _call_leader(self, task_id: TaskId, held_chains: Sequence[str]) -> None:
+        """Ask for a copy and wait until it ends, on a connection that delays no assignment."""
         session = self._get_session()
         address, identity = session.get_connection().address, session.identity
         request = node_pb2.CopyImageRequest(
@@ -76,8 +69,7 @@ class PeerImages:
         try:
             async with session.settings.open_stub(address) as stub:
                 call: Any = stub.CopyImage(request, timeout=COPY_TIMEOUT_S)
-                while (response := await call.read()) is not grpc.aio.EOF:
-                    yield response.archive
+                await call.read()  # the archive comes through `receive`, so only the status is left
         except grpc.aio.AioRpcError as error:
-            kind = NotFound if error.code() in _NO_SOURCE_STATUS_CODES else Unavailable
+            kind = NotFound if error.code() is grpc.StatusCode.NOT_FOUND else Unavailable
             raise kind(describe_grpc_failure(error.details())) from error

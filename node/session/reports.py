@@ -30,7 +30,6 @@ from dray.cluster.node_messages import (
     UsageReport,
     VolumeReport,
 )
-from dray.convert.wire import WIRE_MINOR
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.model import (
     AttemptReport,
@@ -61,7 +60,6 @@ from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.pool.runtime import list_host_paths, list_unreadable_volumes
 from dray.utils.concurrency import wait_for_first
 from dray.views import Orphan, SecondServer
-from dray.wire_versions import WireMinor
 
 # After a message; changes within this time are the next one.
 ATTEMPT_REPORT_DEBOUNCE_S: Final = 0.01
@@ -118,7 +116,6 @@ class StatusReporter:
         self._faults = faults
         self._clock = clock
         self.feature_loops: list[ReportLoop] = []
-        self.leader_wire_minor = WIRE_MINOR
 
     async def run(self, send: SendToLeader) -> None:
         """Send everything, then what changes, until cancelled."""
@@ -144,7 +141,7 @@ class StatusReporter:
         while True:
             number = await tasks.reports_changed.wait(number)
             current = {
-                task_id: self._adapt_to_leader(report)
+                task_id: report
                 for task_id, report in tasks.reports.items()
                 if task_id not in tasks.orphan_ids
             }
@@ -156,15 +153,6 @@ class StatusReporter:
                 await send(self._build_attempt_reports(sent is None, changed, forgotten))
             sent, sent_started = current, started
             await self._clock.sleep(ATTEMPT_REPORT_DEBOUNCE_S)
-
-    def _adapt_to_leader(self, report: AttemptReport) -> AttemptReport:
-        """Give an older leader the attempt that this node would report after a rollback.
-
-        That leader ignores a lower attempt than the last one, even from a new daemon.
-        """
-        if self.leader_wire_minor >= WireMinor.KEPT_CONTAINERS:
-            return report
-        return replace(report, attempt=report.container_number or report.attempt)
 
     def _build_attempt_reports(
         self,

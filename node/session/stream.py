@@ -434,7 +434,7 @@ class Session:
         """Save and apply the cluster and node configuration in the leader's Welcome."""
         config = _to_node_config(welcome.cluster, welcome.config)
         self.trusted_ca_ids = welcome.config.authorities
-        config = _inherit_absent_parts(config, self.config)
+        config = _inherit_gossip_seeds(config, self.config)
         await self._store_config(config)
         identity = replace(self.identity, cluster_id=cluster_id, epoch=epoch)
         if identity != self.identity:
@@ -446,7 +446,6 @@ class Session:
         self._parts.faults.set_fault_messages("session", {})
         await self._parts.on_config(config)
         self._unsaved_assignment = None  # this stream will bring the newest one
-        self._parts.reporter.leader_wire_minor = welcome.wire_minor
         self._agent.clear_cached_specs()
         self._agent.set_cluster_id(cluster_id)
 
@@ -585,7 +584,7 @@ class Session:
 
     async def _on_config(self, message: node_messages.NodeConfig) -> None:
         assert self.config is not None
-        config = _inherit_absent_parts(_to_node_config(self.config.cluster, message), self.config)
+        config = _inherit_gossip_seeds(_to_node_config(self.config.cluster, message), self.config)
         self.trusted_ca_ids = message.authorities
         await self._store_config(config)
         await self._parts.on_config(config)
@@ -733,17 +732,9 @@ def _to_node_config(cluster: ClusterRecord, message: node_messages.NodeConfig) -
     )
 
 
-def _inherit_absent_parts(new: NodeConfig, old: NodeConfig | None) -> NodeConfig:
-    """Return a configuration with those parts of the old one that the leader has not sent.
-
-    Only `Welcome` names gossip seeds. A leader of an earlier release names no encryption, which
-    must not switch it off; a restored backup without encryption does.
-    """
-    if old is None:
-        return new
-    if new.cluster.encryption is None and new.cluster.generation == old.cluster.generation:
-        new = replace(new, cluster=replace(new.cluster, encryption=old.cluster.encryption))
-    return replace(new, gossip_seeds=new.gossip_seeds or old.gossip_seeds)
+def _inherit_gossip_seeds(new: NodeConfig, old: NodeConfig | None) -> NodeConfig:
+    """Return a configuration with the old one's gossip seeds, which only `Welcome` names."""
+    return new if old is None else replace(new, gossip_seeds=new.gossip_seeds or old.gossip_seeds)
 
 
 def _check_addresses(*addresses: HostPort) -> None:

@@ -4,7 +4,7 @@ They use gossip's TCP port, which is open between all nodes:
 
     source: TRANSFER_PREFIX, grant id ─▶ TLS 1.3 ─▶ hello ⇄ hello ─▶ frames of `channel`
 
-A node that has no such grant, or runs an older release, closes the connection after the prefix.
+A node that has no such grant closes the connection after the prefix.
 """
 
 from __future__ import annotations

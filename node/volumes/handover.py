@@ -9,7 +9,7 @@ from dray.clock import Clock
 from dray.cluster.replication import ReplicaAction, ReplicaCommand
 from dray.utils.polling import poll
 
-SILENCE_TIMEOUT_S: Final = 15.0  # there is no leader, or an older one; an election takes less
+SILENCE_TIMEOUT_S: Final = 15.0  # there is no leader; an election takes less
 POLL_INTERVAL_S: Final = 0.1
 HANDOVER_ACTIONS: Final = (ReplicaAction.DELAY_SHUTDOWN, ReplicaAction.ALLOW_SHUTDOWN)
 

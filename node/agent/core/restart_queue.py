@@ -4,7 +4,7 @@ As in Lamport's bakery algorithm, a replica draws a ticket above all that it see
 publishes it by gossip. The lowest tickets within the service's budget may restart. A replica that
 needs another turn draws again, so one that never recovers does not starve the others.
 
-It fails towards repair: nodes that do not hear each other, and older ones, do not wait.
+It fails towards repair: nodes that do not hear each other do not wait.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ from dray.utils.atomic_files import write_file
 _BOOT_ID_PATH: Final = Path("/proc/sys/kernel/random/boot_id")
 # The leader and the containers' labels have their content too, so a bad sector stops no daemon.
 _REPLACEABLE_FILES: Final = ("assignment.json", "tasks.json")
-_RETURN_PATHS_FILE: Final = "return-paths"  # earlier releases reject new fields in network.json
+_RETURN_PATHS_FILE: Final = "return-paths"  # the ids of the peers with `has_return_path`
 
 
 class DataDirectory:

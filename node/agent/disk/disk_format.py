@@ -58,9 +58,6 @@ __all__ = [
 ]
 
 FORMAT_VERSION: Final = 1
-_OPTIONAL_NETWORK_FIELDS: Final = frozenset(
-    {"public_keys", "is_relay", "hosts", "plain_zone", "shares_plain_zone"}
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +104,6 @@ def unpack_identity(data: bytes) -> Identity:
 
 def pack_config(config: NodeConfig) -> bytes:
     """Encode the node's configuration, which contains the keys of gossip."""
-    mesh_peers = [_pack_value(peer) for peer in config.mesh_peers]
     return _dump_versioned_json(
         cluster=_pack_value(config.cluster),
         record=_pack_value(config.record),
@@ -115,7 +111,7 @@ def pack_config(config: NodeConfig) -> bytes:
         gossip_seeds=[[at.host, at.port] for at in config.gossip_seeds],
         schedulers=[[at.host, at.port] for at in config.schedulers],
         removed_nodes=list(config.removed_nodes),
-        **({"mesh_peers": mesh_peers} if mesh_peers else {}),
+        mesh_peers=[_pack_value(peer) for peer in config.mesh_peers],
     )
 
 
@@ -138,15 +134,11 @@ def unpack_config(data: bytes) -> NodeConfig:
 
 
 def pack_network(config: NetworkConfig) -> bytes:
-    """Encode the node's network configuration; without encryption, as earlier releases read it."""
+    """Encode the node's network configuration."""
     fields = dataclasses.asdict(dataclasses.replace(config, encryption=None))
     del fields["encryption"]
     for peer in fields["peers"]:
         del peer["has_return_path"]  # it has a file of its own
-    for owner in (fields, *fields["peers"]):
-        for name in _OPTIONAL_NETWORK_FIELDS & owner.keys():
-            if not owner[name]:
-                del owner[name]
     if config.encryption is not None:
         fields["encryption"] = _pack_value(config.encryption)
     return _dump_versioned_json(**fields)
@@ -230,17 +222,12 @@ _JSON_NATIVE_FIELDS: Final = (
 """Fields that JSON takes as they are. Monotonic times are left out: they are void after a boot."""
 
 
-# What older releases know.
-_LEGACY_STOP_CAUSES: Final = dict.fromkeys((StopCause.IDLE, StopCause.NAMESPACE), StopCause.MACHINE)
-
-
 def _task_to_fields(state: TaskState) -> dict[str, Any]:
     slot, cause = state.slot, state.stop_cause
     return {
         **{name: getattr(state, name) for name in _JSON_NATIVE_FIELDS},
         "task_id": state.task_id,
-        # An older release looks for the container that has this number in its labels.
-        "attempt": state.container_number,
+        "attempt": state.container_number,  # as in the container's labels
         "number_offset": state.number_offset,
         "earlier_start_unix_s": state.earlier_start_unix_s,
         "log_starts_unix_s": list(state.log_starts_unix_s),
@@ -249,7 +236,7 @@ def _task_to_fields(state: TaskState) -> dict[str, Any]:
         "is_stopped_by_user": state.is_stopped_by_user,
         "slot": [slot.project, slot.service, slot.slot],
         "state": state.state.name,
-        "stop_cause": None if cause is None else _LEGACY_STOP_CAUSES.get(cause, cause).name,
+        "stop_cause": None if cause is None else cause.name,
         "health": state.health.name,
         "ends_unix_s": list(state.ends_unix_s),
         "is_timed": state.deadline_at_s is not None,

@@ -5,7 +5,7 @@ header and the lines' times and flags, then one with their text. So `zstd -dc` p
 and a search reads only the text of the blocks in its time range.
 
 The rows are followed by those of the task's secrets that the block's text contains, one per line,
-so that quotes can hide them after the task is gone. Older releases ignore them.
+so that quotes can hide them after the task is gone.
 """
 
 from __future__ import annotations

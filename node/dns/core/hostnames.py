@@ -1,6 +1,6 @@
 """Carries a container's host name among the aliases of its endpoint.
 
-Older releases reject a gossip fact with a new field, but accept an alias on a network that no
+A receiver rejects a gossip fact with an unknown field, but accepts an alias on a network that no
 client is on. Endpoints with equal aliases share their bytes in a fact, so wildcards stand for the
 slot and the task id in a templated host name.
 """

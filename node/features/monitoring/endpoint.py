@@ -38,7 +38,6 @@ _GZIP_WINDOW_BITS: Final = 31
 _STATUS_BY_CODE: Final = {
     ErrorCode.NOT_FOUND: HTTPStatus.NOT_FOUND,
     ErrorCode.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
-    ErrorCode.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
 }
 
 _Fetcher: TypeAlias = Callable[[str], Awaitable[MetricsDocument]]

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from dray.addresses import HostPort
-from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory, TunnelConnection, TunnelData
+from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory, TunnelConnection
 from dray.cluster.node_messages import LayerQuery, TaskLayer
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport, ReplicaSession
 from dray.convert import from_proto
@@ -236,8 +236,8 @@ async def _serve_tunnel_connection(
 async def serve_backup_job(
     jobs: BackupJobs, connections: WaitingConnections, node: Node, relay: Relay, job: BackupJob
 ) -> None:
-    """Run a job, with its reports, the leader's archive and its tunnel on the relay."""
-    tunnel = TunnelEntrance(relay.send, connections if job.announces_connections else None)
+    """Run a job, with its reports, the leader's archive and its announcements on the relay."""
+    tunnel = TunnelEntrance(relay.send, connections)
     backup = _BackupRelay(relay, jobs, tunnel, node.agent.data_directory)
     await relay.run_until_closed(backup.run_job(job), relay.forward_input(backup.receive))
 
@@ -261,7 +261,6 @@ class _BackupRelay:
         self._spool_directory = spool_directory
         self._tunnel = tunnel
         self._archive: asyncio.Queue[bytes | None] = asyncio.Queue(1)
-        self._is_archive_complete = False
 
     async def run_job(self, job: BackupJob) -> None:
         """Run the job.
@@ -271,12 +270,10 @@ class _BackupRelay:
         """
         async with contextlib.AsyncExitStack() as stack:
             archive = self._receive_archive()
-            if job.store is not None:  # first: it would block the tunnel's data behind it
+            if job.store is not None:  # first, so that an upload that breaks off is not stored
                 archive = await stack.enter_async_context(
                     spool_chunks(archive, self._spool_directory)
                 )
-                if job.is_tunneled and not self._is_archive_complete:
-                    raise FailedPrecondition(f"{self._spool_directory} has too little free space")
             if job.is_tunneled:
                 await stack.enter_async_context(self._tunnel.listen())
             command = self._tunnel.command if job.is_tunneled else ()
@@ -284,8 +281,6 @@ class _BackupRelay:
 
     async def receive(self, message: RelayInput) -> None:
         match message.WhichOneof("message"):
-            case "tunnel":
-                await self._tunnel.receive(from_proto(message.tunnel, TunnelData))
             case "archive":
                 await self._archive.put(message.archive)
             case "archive_end":
@@ -294,7 +289,6 @@ class _BackupRelay:
     async def _receive_archive(self) -> AsyncIterator[bytes]:
         while (piece := await self._archive.get()) is not None:
             yield piece
-        self._is_archive_complete = True
 
 
 class _ReplicaRelay:

@@ -198,8 +198,7 @@ async def _remove_container(client: EngineClient, container_id: str) -> None:
 # container prune` and `docker system prune`; `keep_unused` creates it again. A volume that the
 # leader has released gets none (`node/volumes/keeping.py`).
 #
-# Keepers lack the labels of tasks. Earlier releases take them for the helpers of a killed daemon,
-# and remove them whenever they list volumes.
+# Keepers lack the labels of tasks.
 
 
 class VolumeKeepers:

@@ -95,7 +95,7 @@ def main(file: Path, mount_point: Path, size_bytes_max: int | None) -> None:
         time.sleep(POLL_INTERVAL_MIN_S)
         remaining_s = max(min(interval_s, POLL_INTERVAL_MAX_S) - POLL_INTERVAL_MIN_S, 0.0)
         has_new_mounts |= bool(mount_changes.poll(remaining_s * 1000))
-    freeze_order.remove_extra_mount(mount_point)  # an earlier release would not
+    freeze_order.remove_extra_mount(mount_point)  # it would keep the pool's file in use
 
 
 if __name__ == "__main__":

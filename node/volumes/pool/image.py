@@ -112,10 +112,6 @@ def shrink(path: Path, mount_point: Path, size_bytes: int) -> None:
             raise OSError(errno.EBUSY, os.strerror(errno.EBUSY), str(mount_point))
         file.truncate(size_bytes)
         fcntl.ioctl(device, _LOOP_SET_CAPACITY)
-        # The daemon of an earlier release expands the pool at its start, and takes no lock.
-        if (used_bytes := btrfs.read_device_size(mount_point)) > size_bytes:
-            allocate(path, size_bytes, used_bytes)
-            fcntl.ioctl(device, _LOOP_SET_CAPACITY)
         os.fsync(file.fileno())
 
 

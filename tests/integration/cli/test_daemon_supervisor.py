@@ -17,9 +17,7 @@ import pytest
 
 from dray.host.layout import HostLayout
 from dray.host.supervision.control import (
-    open_control_socket,
     send_control_request,
-    serve_control_requests,
 )
 from dray.host.supervision.daemons import DAEMON_STOP_ORDER, Daemon, Program
 from dray.host.supervision.foreground import run_daemons
@@ -175,22 +173,8 @@ async def test_control_requests_restart_stop_and_start_a_supervised_daemon(
 async def test_the_supervisor_survives_requests_for_daemons_it_does_not_know(
     machine: Machine,
 ) -> None:
-    """An upgrade restarts what it has; who runs the daemons may be older, or newer."""
-    asked: list[str] = []
-
-    async def answer(question: str) -> str:
-        asked.append(question)
-        return ""  # as to every word that an old one does not know
-
+    """It keeps running through an upgrade, whose release may have more daemons."""
     path = control_socket_path(machine.layout)
-    async with open_control_socket(path) as server:
-        former = asyncio.create_task(serve_control_requests(server, answer))
-        for act in (machine.services.start, machine.services.restart):
-            await act("docker-api")
-        former.cancel()
-        await asyncio.wait({former})
-    assert asked == ["has docker-api"] * 2
-
     async with machine.run():
         await lines(machine.said, 1)
         assert await send_control_request(path, "restart of-tomorrow") == ""

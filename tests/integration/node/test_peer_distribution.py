@@ -68,10 +68,9 @@ async def test_a_node_gets_the_bundle_from_a_peer_or_from_the_leader_if_that_is_
         assert rig.relayed["bytes"] == (1 + is_damaged) * len(DATA)
 
 
-@pytest.mark.parametrize("leader", ["current", "older"])
 @pytest.mark.parametrize("is_full", [False, True])
 async def test_a_peer_image_fetch_delivers_the_archive_and_keeps_the_load_error(
-    monkeypatch, leader, is_full
+    monkeypatch, is_full
 ):
     """The leader's response keeps only the message of the error."""
     images, loaded = PeerImages(lambda: None), []
@@ -82,9 +81,6 @@ async def test_a_peer_image_fetch_delivers_the_archive_and_keeps_the_load_error(
             raise ResourceExhausted("the disk is full")
 
     async def call_leader(task, _):
-        if leader == "older":
-            yield DATA
-            return
         target = (node_id(2), OpenRelay(task_image=TaskImageTarget(task)))
         copier = create_copier(build_environment(rig))
         try:

@@ -72,7 +72,7 @@ async def test_a_backup_job_receives_the_archive_and_sends_reports_over_its_rela
     async def execute(job, send, archive, command):
         assert [piece async for piece in archive] == [b"data"]
         await send(BackupReport(summary="done"))
-        await send(TunnelData(1, is_end=True))
+        await send(TunnelData(1, waiting_name="first"))
 
     relay, job = Relay(call, 0.0), mock.Mock(store=None, is_tunneled=False)
     await relay.run(

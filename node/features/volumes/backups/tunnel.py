@@ -1,8 +1,7 @@
 """Carries restic's traffic to a repository on another node.
 
 restic starts `bridge` in place of rclone, and the other node runs the real `rclone serve restic`.
-Each connection is a transfer, so the storing node never learns the repository's password. With an
-older leader, the connections share the job's relay instead.
+Each connection is a transfer, so the storing node never learns the repository's password.
 """
 
 from __future__ import annotations
@@ -19,7 +18,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, TypeAlias
 
 from dray.cluster.backup_jobs import TunnelData
-from dray.convert import CHUNK_BYTES_MAX
 from dray.errors import FailedPrecondition
 from dray.machine.os_release import describe_remedy
 from dray.node.features.volumes.backups import bridge
@@ -40,64 +38,41 @@ class TunnelEntrance:
     """
 
     def __init__(
-        self,
-        send: Callable[[TunnelData], Awaitable[None]],
-        waiting: WaitingConnections | None = None,
+        self, send: Callable[[TunnelData], Awaitable[None]], waiting: WaitingConnections
     ) -> None:
         """Choose the socket's name; `listen` opens it. New connections are put in `waiting`."""
         self._waiting = waiting
         self._send = send
         self._name = f"dray-backup-{secrets.token_hex(8)}"  # abstract: paths have a short limit
-        self._writers: dict[int, asyncio.StreamWriter] = {}
-        self._connection_count = 0
         self.command = (sys.executable, "-I", "-S", bridge.__file__, self._name)
 
     @contextlib.asynccontextmanager
     async def listen(self) -> AsyncIterator[None]:
-        """Accept connections within the block."""
-        readers: set[asyncio.Task[None]] = set()
+        """Accept connections within the block, and announce each to the leader."""
+        writers: dict[str, asyncio.StreamWriter] = {}
+        announcements: list[asyncio.Future[None]] = []
 
         def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             if _read_peer_uid(writer) != os.geteuid():  # an abstract socket has no permissions
                 writer.close()
                 return
-            self._connection_count += 1
-            number = self._connection_count
-            self._writers[number] = writer
-            if self._waiting is None:
-                readers.add(asyncio.create_task(self._forward(number, reader)))
-                return
-            self._waiting[name := f"{self._name}/{number}"] = (reader, writer)
-            readers.add(asyncio.ensure_future(self._send(TunnelData(number, waiting_name=name))))
+            number = len(writers) + 1
+            name = f"{self._name}/{number}"
+            writers[name] = writer
+            self._waiting[name] = (reader, writer)
+            announcement = TunnelData(number, waiting_name=name)
+            announcements.append(asyncio.ensure_future(self._send(announcement)))
 
         server = await asyncio.start_unix_server(accept, f"\0{self._name}")
         try:
             yield
         finally:
             server.close()
-            for number, writer in self._writers.items():
+            for name, writer in writers.items():
                 writer.transport.abort()
-                if self._waiting is not None:
-                    self._waiting.pop(f"{self._name}/{number}", None)
+                self._waiting.pop(name, None)
             # They end by themselves: cancelling a write would end the relay before its result.
-            await asyncio.gather(*readers, return_exceptions=True)
-
-    async def receive(self, message: TunnelData) -> None:
-        """Pass on what the repository has sent."""
-        if (writer := self._writers.get(message.connection)) is None or writer.is_closing():
-            return
-        with contextlib.suppress(ConnectionError):  # `_forward` reports the close
-            writer.write(message.data)
-            await writer.drain()
-        if message.is_end:
-            writer.close()
-
-    async def _forward(self, connection: int, reader: asyncio.StreamReader) -> None:
-        with contextlib.suppress(ConnectionError):  # a reset ends the connection like EOF
-            while data := await reader.read(CHUNK_BYTES_MAX):
-                await self._send(TunnelData(connection, data))
-        self._writers.pop(connection).close()
-        await self._send(TunnelData(connection, is_end=True))
+            await asyncio.gather(*announcements, return_exceptions=True)
 
 
 def _read_peer_uid(writer: asyncio.StreamWriter) -> int:

@@ -49,7 +49,7 @@ from dray.node.gossip.core.wire.binary import (
     unpack_ip_address,
 )
 
-FACT_VALUE_BYTES_MAX: Final = 16_384  # older releases receive no more
+FACT_VALUE_BYTES_MAX: Final = 16_384  # part of the format: receivers reject more
 ENDPOINTS_PER_FACT_MAX: Final = 508  # tasks of a node
 PUBLISHED_PORTS_MAX: Final = 256
 PORTS_MAX: Final = 64
@@ -66,7 +66,6 @@ _PUBLISH_MODES_BY_VALUE: Final = {mode.value: mode for mode in PublishMode}
 _HEALTH_BY_VALUE: Final = {health.value: health for health in Health}
 _AFFINITY_FLAG: Final = 0x01
 _STATIC_ADDRESSES_FLAG: Final = 0x02
-# Older releases cannot read it: the leader begins no canary update.
 _TRAFFIC_SHARES_FLAG: Final = 0x04
 _HEALTH_MASK: Final = 0x07
 _DRAINING_FLAG: Final = 0x08
@@ -420,8 +419,8 @@ def _decode_endpoint(group: _EndpointGroup, head: bytes, ipv4: bytes, ipv6: byte
 
 # ---- zones ---------------------------------------------------------------------------------------
 # Names the facts with which a service prefers the endpoints in the caller's zone. They are separate
-# from the service's own fact, which older releases reject if it has an unknown flag. Those pass
-# these facts on, and balance over all zones.
+# from the service's own fact, because a receiver rejects a fact with an unknown flag, but passes a
+# fact with an unknown name on.
 
 
 def preference_fact_name(service: ServiceKey) -> str:

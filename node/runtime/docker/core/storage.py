@@ -21,7 +21,7 @@ KEEPER_LABEL: Final = "dray.volume-keeper"  # of a container that only prevents 
 _UNTAGGED_NAME: Final = "<none>"
 
 _COMPANION_SUFFIX: Final = ".dray-labels"
-# Hides an adoption from releases up to 8eed1854, which would delete the volume as their own.
+# Precedes each label on the companion of an adopted volume. The labels of a volume never change.
 ADOPTED_LABEL_PREFIX: Final = "dray.adopted."
 
 

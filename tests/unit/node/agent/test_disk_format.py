@@ -85,6 +85,14 @@ def test_config_assignment_and_tasks_round_trip() -> None:
     assert (found.states, found.orphans, found.boot_id) == ((state,), (state.task_id,), "boot")
 
 
+@pytest.mark.parametrize("cause", [StopCause.IDLE, StopCause.NAMESPACE])
+def test_a_stop_keeps_its_cause_through_a_restart_of_the_daemon(cause: StopCause) -> None:
+    """An idle task is then scaled to zero, and not started again as after a reboot."""
+    slot = SlotKey("shop", "web", 1)
+    state = TaskState(task_id(1), slot, state=AttemptState.STOPPING, stop_cause=cause)
+    assert unpack_tasks(pack_tasks([pack_task(state)], [], "boot")).states == (state,)
+
+
 @pytest.mark.parametrize(
     "data",
     [

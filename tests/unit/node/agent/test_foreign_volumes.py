@@ -55,8 +55,8 @@ async def test_only_a_newly_adoptable_volume_triggers_a_report(rig):
         assert agent.volumes_changed.version == version + 1
 
 
-def test_an_adoption_is_stored_under_labels_that_earlier_releases_ignore():
-    """They would delete the volume with its project."""
+def test_an_adoption_is_stored_under_prefixed_labels():
+    """Callers of the runtime see them without the prefix."""
     labels = dict(build_adoption_labels(CLUSTER, "shop", "data"))
     companion = {"Name": "data.dray-labels", "Labels": encode_companion_labels(labels)}
     assert labels.keys().isdisjoint(companion["Labels"])

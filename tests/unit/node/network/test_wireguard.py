@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import threading
 from dataclasses import replace
 
@@ -127,12 +126,11 @@ def test_key_files_are_private_replaced_if_damaged_and_deleted_if_unused(tmp_pat
     assert [path.name for path in tmp_path.iterdir()] == ["wireguard-4.key"]
 
 
-def test_the_stored_form_has_new_fields_only_with_encryption():
-    """Earlier releases refuse fields that they do not know."""
-    assert unpack_network(pack_network(CONFIG)) == CONFIG
+def test_the_network_configuration_is_read_back_with_and_without_encryption():
+    """The keys are stored as lists, and come back as tuples."""
     plain = replace(CONFIG, encryption=None, public_keys=(), peers=(replace(PEER, public_keys=()),))
-    stored = json.loads(pack_network(plain))
-    assert not {"encryption", "public_keys"} & {*stored, *stored["peers"][0]}
+    for config in (CONFIG, plain):
+        assert unpack_network(pack_network(config)) == config
 
 
 async def test_reconciling_an_outdated_config_keeps_a_newly_announced_key(tmp_path, monkeypatch):

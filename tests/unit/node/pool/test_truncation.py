@@ -60,13 +60,6 @@ def test_the_file_stays_whole_if_the_pool_has_a_second_device(file):
     btrfs.shrink.assert_not_called()
 
 
-def test_the_file_grows_back_if_btrfs_was_expanded_meanwhile(file):
-    """A daemon of an earlier release does that without the lock."""
-    btrfs.read_device_size.side_effect = [4096, 8192]
-    image.shrink(file, file.parent, 4096)
-    assert file.stat().st_size == 8192
-
-
 @pytest.mark.parametrize(("free_gib", "sizes"), [(20, [29 * GIB]), (0, [])])
 def test_only_a_pool_with_space_to_return_is_shrunk(tmp_path, monkeypatch, free_gib, sizes):
     """Its disk is full in both cases."""
