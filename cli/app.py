@@ -41,9 +41,7 @@ def main(
         sys.stdin = open(os.devnull, encoding="utf-8")  # noqa: SIM115 - it stays open
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            # Replace what a terminal cannot encode; files and pipes always get UTF-8.
-            encoding = None if stream.isatty() else "utf-8"
-            stream.reconfigure(encoding=encoding, errors="replace")
+            stream.reconfigure(errors="replace")  # a file's name may have bytes that are not UTF-8
     try:
         status = _parse_and_run(sys.argv[1:] if arguments is None else arguments, environment)
         sys.stdout.flush()

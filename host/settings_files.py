@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
 from dray.utils.atomic_files import write_file
-from dray.utils.toml_text import decode_toml, parse_toml
+from dray.utils.utf8 import NotUtf8, decode_text
 
 if TYPE_CHECKING:
     from dray.node.settings import NodeSettings
@@ -53,7 +54,7 @@ def write_daemon_settings(
     lines = [f"{name} = {json.dumps(value)}\n" for name, value in {**settings, **kept}.items()]
     text = _FILE_HEADER_TEMPLATE.format(verb=command_name, program=program) + "".join(lines)
     write_file(file, text.encode(), 0o644)
-    return old not in ("", text)
+    return bool(old) and old.splitlines() != text.splitlines()
 
 
 def remove_overriding_env_vars(layout: HostLayout, program: str, settings: Iterable[str]) -> bool:
@@ -98,19 +99,19 @@ def read_scheduler_settings(layout: HostLayout) -> SchedulerSettings:
 
 def _read_text_or_empty(file: Path) -> str:
     try:
-        return file.read_text(errors="replace")
+        return decode_text(file.read_bytes())
     except FileNotFoundError:
         return ""
+    except NotUtf8 as error:
+        raise FailedPrecondition(f"{file}: {error}") from None
 
 
 def _read_toml(file: Path) -> tuple[str, dict[str, Any]]:
     """Return the text and the values of a settings file; nothing without one."""
+    text = _read_text_or_empty(file)
     try:
-        content = file.read_bytes()
-        return decode_toml(content), parse_toml(content)
-    except FileNotFoundError:
-        return "", {}
-    except ValueError as error:
+        return text, tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
         raise FailedPrecondition(f"{file} is not TOML: {error}", hint="correct it first") from error
 
 

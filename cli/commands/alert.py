@@ -13,6 +13,7 @@ from dray.cli.base.arguments import add_actions, add_format_flag, parse_duration
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import DrayError, ErrorCode, NotFound
+from dray.utils.utf8 import NotUtf8, decode_text
 
 EXAMPLES = {
     "dray alert add ntfys://ntfy.example.com/ops": "send all problems to ntfy",
@@ -92,7 +93,10 @@ def _add_target(args: argparse.Namespace, context: Context) -> None:
 
     if args.replace and not args.name:
         raise UsageError("--replace requires --name")
-    url = (sys.stdin.readline() if args.url == "-" else args.url).lstrip("\ufeff").strip()
+    try:
+        url = (decode_text(sys.stdin.buffer.readline()) if args.url == "-" else args.url).strip()
+    except NotUtf8 as error:
+        raise UsageError(f"standard input: {error}") from None
     target = AlertTarget(
         args.name, "", tuple(args.projects), omits_logs=args.no_logs, is_heartbeat=args.heartbeat
     )

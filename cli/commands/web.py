@@ -16,6 +16,7 @@ from dray.cli.base.arguments import add_actions, add_format_flag, add_wait_flags
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import DeployTimedOut
+from dray.utils.utf8 import NotUtf8, decode_text
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -229,7 +230,9 @@ def _read_secret(name: str) -> str:
         with (
             contextlib.nullcontext(sys.stdin.buffer) if name == "-" else Path(name).open("rb")
         ) as file:
-            secret = file.read(_SECRET_BYTES_MAX).decode("utf-8-sig", "replace").strip()
+            secret = decode_text(file.read(_SECRET_BYTES_MAX)).strip()
+    except NotUtf8 as error:
+        raise UsageError(f"the file of --client-secret-file: {error}") from None
     except OSError as error:
         raise UsageError(
             f"cannot read the file of --client-secret-file: {error.strerror}"

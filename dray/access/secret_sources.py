@@ -18,9 +18,10 @@ lazy import shutil
 
 from dray.errors import DrayError, FailedPrecondition, NotFound
 lazy from dray.compose.parse.sops import (
+    SopsFormat,
     detect_format,
     is_encrypted,
-    restore_encoding,
+    normalize_file,
     restrict_key_types,
 )
 lazy from dray.utils.programs import OutputTooLarge, ProgramResult, run_program
@@ -102,10 +103,10 @@ class SecretSources:
             FailedPrecondition: sops or the key is missing, or the file is damaged.
         """
         file_format = detect_format(content, path)
-        content = restore_encoding(content)
-        restricted: bytes | None = content
-        if file_format is not None and self.key_types is not None:
-            restricted = restrict_key_types(content, file_format, self.key_types)
+        try:
+            restricted = None if file_format is None else self._prepare_input(content, file_format)
+        except ValueError as error:
+            raise FailedPrecondition(f"cannot decrypt {path}: {error}") from None
         if file_format is None or restricted is None:
             raise FailedPrecondition(
                 f"cannot decrypt {path}: its SOPS metadata is missing or malformed",
@@ -125,6 +126,12 @@ class SecretSources:
         if isinstance(result, DrayError):
             raise FailedPrecondition(f"cannot decrypt {path}: {result.message}", hint=result.hint)
         return result
+
+    def _prepare_input(self, content: bytes, file_format: SopsFormat) -> bytes | None:
+        content = normalize_file(content, file_format)
+        if self.key_types is None:
+            return content
+        return restrict_key_types(content, file_format, self.key_types)
 
     def _run_sops(self, content: bytes, input_type: str, output_type: str) -> bytes:
         program = shutil.which("sops", path=self.search_path)

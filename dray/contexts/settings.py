@@ -278,9 +278,11 @@ def _read_config_file(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
 
 
 def _parse_config_file(path: Path, content: bytes) -> dict[str, Any]:
-    from dray.utils.toml_text import parse_toml
+    import tomllib
+
+    from dray.utils.utf8 import decode_text
 
     try:
-        return parse_toml(content)
-    except ValueError as error:
+        return tomllib.loads(decode_text(content))
+    except (ValueError, RecursionError) as error:
         raise UsageError(f"{path} is not TOML: {error}") from error

@@ -204,10 +204,12 @@ def validate_context_name(name: str) -> None:
 
 
 def _parse_context(name: str, path: Path, content: bytes) -> SavedContext:
-    from dray.utils.toml_text import parse_toml
+    import tomllib
+
+    from dray.utils.utf8 import decode_text
 
     try:
-        values: dict[str, Any] = parse_toml(content)
+        values: dict[str, Any] = tomllib.loads(decode_text(content))
         expiry = values["ends"]
         return SavedContext(
             name,
@@ -219,7 +221,7 @@ def _parse_context(name: str, path: Path, content: bytes) -> SavedContext:
             expiry.timestamp(),
             path.parent,
         )
-    except (ValueError, KeyError, TypeError, AttributeError, DrayError) as error:
+    except (ValueError, RecursionError, KeyError, TypeError, AttributeError, DrayError) as error:
         raise UsageError(
             f"{path} is damaged: {error}",
             hint=f"log in again, or remove it: `dray context rm {name}`",

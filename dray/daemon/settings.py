@@ -18,6 +18,7 @@ import argparse
 import difflib
 import enum
 import os
+import tomllib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import MISSING, dataclass, field, fields
 from pathlib import Path
@@ -29,7 +30,7 @@ from dray.errors import DrayError, InvalidRequest
 from dray.tls import TlsFiles
 from dray.units import format_bytes, format_duration
 from dray.utils.environment_file import read_environment_file
-from dray.utils.toml_text import parse_toml
+from dray.utils.utf8 import decode_text
 
 CONFIG_FILE_BYTES_MAX: Final = 1_048_576
 _REDACTED_TEXT: Final = "<hidden>"
@@ -259,8 +260,8 @@ class DaemonSettings:
         if len(content) > CONFIG_FILE_BYTES_MAX:
             raise InvalidRequest(f"{path} is larger than {CONFIG_FILE_BYTES_MAX} bytes")
         try:
-            values = parse_toml(content)
-        except ValueError as error:
+            values = tomllib.loads(decode_text(content))
+        except (ValueError, RecursionError) as error:
             raise InvalidRequest(f"{path} is not TOML: {error}") from error
         _reject_unknown_settings(values, cls.list_settings(), str(path))
         return values

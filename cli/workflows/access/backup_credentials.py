@@ -7,13 +7,13 @@ and `configloader.py` of boto/botocore.
 from __future__ import annotations
 
 import argparse
-import codecs
 import os
 import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from dray.errors import UsageError
+from dray.utils.utf8 import NotUtf8, decode_text
 
 if TYPE_CHECKING:
     from dray.restic.access import RepositoryAccess
@@ -164,14 +164,18 @@ def _read_ssh_files(args: argparse.Namespace) -> tuple[str, str]:
 
 
 def _read_text(flag: str, path: str) -> str:
-    """Read a file or a pipe, also if Windows saved it. Errors omit the path: it may be a secret."""
+    """Read a file or a pipe, with LF line ends. Errors omit the path: it may be a secret."""
     try:
         with open(path, "rb") as file:
             data = file.read(_FILE_BYTES_MAX + 1)
     except OSError as error:
         raise UsageError(f"cannot read the file of {flag}: {error.strerror}") from None
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = data.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace").strip()
-    if not text or "\0" in text or len(data) > _FILE_BYTES_MAX:
-        raise UsageError(f"the file of {flag} is empty, not text, or larger than 512 KiB")
+    if len(data) > _FILE_BYTES_MAX:
+        raise UsageError(f"the file of {flag} is larger than 512 KiB")
+    try:
+        text = decode_text(data).strip()
+    except NotUtf8 as error:
+        raise UsageError(f"the file of {flag}: {error}") from None
+    if not text:
+        raise UsageError(f"the file of {flag} is empty")
     return "\n".join(text.splitlines()) + "\n"

@@ -13,6 +13,7 @@ from dray.cli.base.arguments import add_format_flag, add_wait_flags, parse_durat
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import DeadlineExceeded, FailedPrecondition
+from dray.utils.utf8 import NotUtf8, decode_text
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -146,9 +147,11 @@ async def _wait_for_provider(
 def _read_credentials(path: str) -> str:
     try:
         with nullcontext(sys.stdin.buffer) if path == "-" else Path(path).open("rb") as file:
-            content = file.read(_CREDENTIALS_BYTES_MAX)
+            text = decode_text(file.read(_CREDENTIALS_BYTES_MAX)).strip()
+    except NotUtf8 as error:
+        raise UsageError(f"the --credentials-file: {error}") from None
     except OSError as error:  # without the path, which may be a token given by mistake
         raise UsageError(f"cannot read the --credentials-file: {error.strerror}") from None
-    if not (text := content.decode("utf-8-sig", errors="replace").strip()):
+    if not text:
         raise UsageError("the --credentials-file is empty")
     return text

@@ -8,7 +8,6 @@ import contextlib
 import ipaddress
 import re
 import sys
-from codecs import BOM_UTF8
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -27,6 +26,7 @@ from dray.cluster.ingress import (
 from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.model import NodeCondition
 from dray.names import TaskId
+from dray.utils.utf8 import NotUtf8, decode_text
 from dray.views import ExecStart, ImageLookup, ImageQuery, SlotState, TaskTarget
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ _KEPT_HEADERS_VERSION: Final = (2, 11, 5)
 
 _EAB_KEY_BYTES_MAX: Final = 1_024
 _EAB_KEY_ID_CHARS_MAX: Final = 256
-_BASE64_PATTERN: Final = re.compile(rb"[A-Za-z0-9_+/-]{2,}")
+_BASE64_PATTERN: Final = re.compile(r"[A-Za-z0-9_+/-]{2,}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,9 +241,11 @@ def parse_acme_settings(args: argparse.Namespace) -> Acme:
 
 def _read_ca_bundle(path: Path) -> str:
     try:
-        ca_pem = path.read_bytes().removeprefix(BOM_UTF8).decode("ascii")
+        ca_pem = decode_text(path.read_bytes())
     except (OSError, ValueError) as error:
         raise UsageError(f"cannot read {path}: {error}") from error
+    if not ca_pem.isascii():  # the scheduler's TLS library would refuse it
+        raise UsageError(f"{path} has characters that are not ASCII", hint="remove its comments")
     if "BEGIN CERTIFICATE" not in ca_pem:
         raise UsageError(f"{path} holds no certificate in PEM")
     if "PRIVATE KEY" in ca_pem:  # every viewer could read it
@@ -268,10 +270,13 @@ def _read_eab_key(name: str) -> str:
             f"cannot read the file of --acme-eab-key-file: {error.strerror}",
             hint="name a file that holds the key, or - for standard input",
         ) from None
-    key = content.removeprefix(BOM_UTF8).strip().rstrip(b"=")
+    try:
+        key = decode_text(content).strip().rstrip("=")
+    except NotUtf8 as error:
+        raise UsageError(f"the file of --acme-eab-key-file: {error}") from None
     if len(content) > _EAB_KEY_BYTES_MAX or not _BASE64_PATTERN.fullmatch(key) or len(key) % 4 == 1:
         raise UsageError(
             "the file of --acme-eab-key-file must hold only the HMAC key, in base64url, "
             f"of up to {_EAB_KEY_BYTES_MAX} characters"
         )
-    return key.decode().replace("+", "-").replace("/", "_")
+    return key.replace("+", "-").replace("/", "_")

@@ -21,10 +21,15 @@ from dray.compose.parse.interpolate import (
     VariableLookup,
     substitute_variables,
 )
-from dray.compose.parse.tree import DecodingError, decode_text
 from dray.compose.types import SecretResolver
 from dray.errors import FailedPrecondition
-lazy from dray.compose.parse.sops import SopsFormat, detect_format, is_encrypted, restore_encoding
+from dray.utils.utf8 import NotUtf8, decode_text
+lazy from dray.compose.parse.sops import (
+    SopsFormat,
+    count_yaml_documents,
+    detect_format,
+    is_encrypted,
+)
 
 ENV_FILE_BYTES_MAX: Final = 1_048_576  # maximum size of one env file
 _ADDED_CHARACTERS_MAX: Final = 16_777_216  # characters that variables add to the values of one file
@@ -122,11 +127,8 @@ def parse_raw_env(
 def _text(content: bytes) -> str:
     try:
         text = decode_text(content)
-    except DecodingError as error:
-        raise EnvFileError(error.line, str(error)) from None
-    if "\0" in text:
-        line = len(_LINE_END_PATTERN.split(text.partition("\0")[0]))
-        raise EnvFileError(line, "contains a NUL byte and may be UTF-16; save the file as UTF-8")
+    except NotUtf8 as error:
+        raise EnvFileError(error.line, error.cause) from None
     return text if "\n" in text else text.replace("\r", "\n")
 
 
@@ -299,7 +301,7 @@ def parse_env_file(
     file_format = detect_format(content, path)
     if file_format in (SopsFormat.DOTENV, SopsFormat.BINARY):
         return parse(resolver.decrypt(content, path), variables, lookup)
-    if restore_encoding(content).count(b"\nsops:") > 1:  # as JSON, sops would print only the first
+    if count_yaml_documents(content) > 1:  # as JSON, sops would print only the first
         raise FailedPrecondition(f"{path} has several YAML documents", hint="keep only one")
     plaintext = resolver.decrypt(content, path, as_json=True)
     try:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-import codecs
 import enum
 import json
 import re
 from collections.abc import Collection
 from typing import Final
+
+lazy import yaml
+
+from dray.utils.utf8 import decode_text
 
 
 class SopsFormat(enum.Enum):
@@ -20,14 +23,14 @@ class SopsFormat(enum.Enum):
     BINARY = "binary"
 
 
-_BASE64: Final = rb"[A-Za-z0-9+/=\\]*+"  # JSON may escape a slash
+_BASE64: Final = r"[A-Za-z0-9+/=\\]*+"  # JSON may escape a slash
 _ENCRYPTED_VALUE_PATTERN: Final = re.compile(
-    rb"ENC\[AES256_GCM,data:%b,iv:%b,tag:%b,type:[a-z]++\]" % (_BASE64, _BASE64, _BASE64)
+    rf"ENC\[AES256_GCM,data:{_BASE64},iv:{_BASE64},tag:{_BASE64},type:[a-z]++\]"
 )
 _METADATA_PATTERNS: Final = {
-    SopsFormat.DOTENV: re.compile(rb"^sops_mac=", re.MULTILINE),
-    SopsFormat.INI: re.compile(rb"^\[sops\]\r?$", re.MULTILINE),
-    SopsFormat.YAML: re.compile(rb"^sops:", re.MULTILINE),
+    SopsFormat.DOTENV: re.compile(r"^sops_mac=", re.MULTILINE),
+    SopsFormat.INI: re.compile(r"^\[sops\]\r?$", re.MULTILINE),
+    SopsFormat.YAML: re.compile(r"^sops:", re.MULTILINE),
 }
 _CRLF_DOTENV_PATTERN: Final = re.compile(rb"^sops_mac=[^\r\n]*+\r\n", re.MULTILINE)
 # The metadata that names no key.
@@ -45,21 +48,42 @@ _YAML_METADATA_PATTERN: Final = re.compile(r"^sops:\r?\n((?:(?: [^\n]*+|\r)?\n)+
 _YAML_DEPTH_MAX: Final = 100
 
 
-def restore_encoding(content: bytes) -> bytes:
-    """Undo what PowerShell, git or an editor did to an encrypted file, and sops cannot read.
+def _extract_ascii(content: bytes) -> str:
+    """Return the ASCII characters of a file, among which are all markers of SOPS.
 
-    A dotenv file keeps a UTF-8 byte-order mark: sops makes the plaintext's part of the first name.
+    A secret may be any bytes, so ciphertext that is not recognised would be deployed as the secret.
+    Without NUL bytes, it is also recognised in an encoding that `normalize_file` then refuses.
     """
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        content = content.decode("utf-16", "replace").encode()
-    if content.startswith(codecs.BOM_UTF8 + b"{"):
-        return content.removeprefix(codecs.BOM_UTF8)
+    return content.replace(b"\0", b"").decode("ascii", "ignore")
+
+
+def normalize_file(content: bytes, file_format: SopsFormat) -> bytes:
+    """Return an encrypted file as sops wrote it, before git or an editor saved it again.
+
+    Raises:
+        ValueError: Its encoding is not supported; the message quotes nothing.
+    """
+    if file_format is SopsFormat.YAML:
+        try:
+            text: str = yaml.reader.Reader(content).prefix(len(content))
+        except yaml.reader.ReaderError as error:
+            raise ValueError(f"{error.reason}; save the file as UTF-8") from None
+        return text.strip("\ufeff\0").encode()  # the reader keeps the mark, and appends a NUL
+    text = decode_text(content)
+    if file_format is not SopsFormat.DOTENV:
+        return text.encode()
+    # A byte-order mark stays: sops makes the plaintext's part of the first name.
     return content.replace(b"\r\n", b"\n") if _CRLF_DOTENV_PATTERN.search(content) else content
 
 
 def is_encrypted(content: bytes) -> bool:
     """Return whether a file has SOPS ciphertext, even if it is too damaged to decrypt."""
-    return _ENCRYPTED_VALUE_PATTERN.search(restore_encoding(content)) is not None
+    return _ENCRYPTED_VALUE_PATTERN.search(_extract_ascii(content)) is not None
+
+
+def count_yaml_documents(content: bytes) -> int:
+    """Return the number of documents in an encrypted YAML file; each has its own metadata."""
+    return _extract_ascii(content).count("\nsops:")
 
 
 def detect_format(content: bytes, path: str = "") -> SopsFormat | None:
@@ -67,8 +91,8 @@ def detect_format(content: bytes, path: str = "") -> SopsFormat | None:
 
     A binary file is stored as JSON with the one key `data`. Only the name tells the two apart.
     """
-    content = restore_encoding(content)
-    if content.lstrip().startswith(b"{"):
+    text = _extract_ascii(content)
+    if text.lstrip().startswith("{"):
         try:
             keys = json.loads(content).keys()
         except ValueError, RecursionError:
@@ -76,7 +100,7 @@ def detect_format(content: bytes, path: str = "") -> SopsFormat | None:
         if keys == {"data", "sops"} and not path.endswith(".json"):
             return SopsFormat.BINARY
         return SopsFormat.JSON if "sops" in keys else None
-    return next((kind for kind, mark in _METADATA_PATTERNS.items() if mark.search(content)), None)
+    return next((kind for kind, mark in _METADATA_PATTERNS.items() if mark.search(text)), None)
 
 
 def restrict_key_types(
@@ -146,8 +170,6 @@ def _restrict_yaml(text: str, fields: Collection[str]) -> str | None:
 
 def _has_only_yaml_fields(text: str, fields: Collection[str]) -> bool:
     """Return whether a parser finds no other metadata, however that is written."""
-    import yaml
-
     loader, depth = getattr(yaml, "CBaseLoader", yaml.BaseLoader), 0
     try:
         for event in yaml.parse(text, loader):

@@ -6,7 +6,6 @@ column), counted from 1. They compare and serialise like plain dicts and lists.
 
 from __future__ import annotations
 
-import codecs
 import re
 from bisect import insort
 from collections.abc import Iterable, Mapping
@@ -20,12 +19,6 @@ SourceMark: TypeAlias = tuple[str, int, int]
 _PATH_SEPARATOR_PATTERN = re.compile(r"[.\[]")
 _LIST_INDEX_PATTERN = re.compile(r"(\[[0-9]{1,9}\])")
 _REJECTED_VALUES_MAX: Final = 2 * PROBLEMS_MAX  # per load, including duplicates of one problem
-
-LINE_END_PATTERN: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
-"""The line endings that YAML parsers count."""
-
-# YAML allows both; PowerShell 5 writes UTF-16 when redirecting with `>`.
-_BYTE_ORDER_MARKS: Final = ((codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
 
 
 class MarkedDict(dict[str, Any]):
@@ -392,36 +385,3 @@ def with_marks(value: Any, mark: SourceMark | None) -> Any:
             items.add(with_marks(inner, mark), mark)
         return items
     return value
-
-
-class DecodingError(Exception):
-    """Bytes that cannot be decoded.
-
-    Attributes:
-        line: The line, counted from 1.
-        column: The column in bytes, counted from 1.
-    """
-
-    def __init__(self, line: int, column: int, message: str) -> None:
-        """Record the position and the message."""
-        super().__init__(message)
-        self.line = line
-        self.column = column
-
-
-def decode_text(content: bytes) -> str:
-    """Return the text of a file in UTF-8, or in UTF-16 with a byte-order mark.
-
-    Raises:
-        DecodingError: It is neither.
-    """
-    encoding = next((name for mark, name in _BYTE_ORDER_MARKS if content.startswith(mark)), "utf-8")
-    try:
-        return content.decode(encoding).removeprefix("\ufeff")
-    except UnicodeDecodeError as error:
-        before = content[: error.start].decode(encoding, "replace")
-        lines = LINE_END_PATTERN.split(before)
-        column = len(lines[-1].encode("utf-8", "replace")) + 1
-        name = "UTF-8" if encoding == "utf-8" else "UTF-16"
-        message = f"is not {name}: byte 0x{content[error.start]:02x}"
-        raise DecodingError(len(lines), column, message) from None

@@ -6,6 +6,7 @@ overflows the stack on deep nesting, keeps the last of duplicate keys, and mangl
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any, Final
@@ -14,14 +15,11 @@ import yaml
 
 from dray.compose.parse.scalars import parse_plain_scalar, parse_tagged_scalar
 from dray.compose.parse.tree import (
-    LINE_END_PATTERN,
-    DecodingError,
     LoadAborted,
     MarkedDict,
     MarkedList,
     ProblemCollector,
     SourceMark,
-    decode_text,
     deep_copy,
 )
 from dray.compose.types import KeyPath
@@ -40,6 +38,8 @@ TOO_LARGE_HINT: Final = "split the project, or reduce repetition"
 _MERGE_KEY_TAG: Final = "tag:yaml.org,2002:merge"  # `!!merge <<:`, as some programs write it
 DOCUMENTS_PER_FILE_MAX: Final = 50  # documents of one file; they are merged like files
 NESTING_DEPTH_MAX: Final = 100  # nested mappings and lists; far above what any key needs
+
+_LINE_END_PATTERN: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")  # as YAML parsers count
 
 _Loader: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
@@ -96,23 +96,23 @@ def read_documents(
     Raises:
         LoadAborted: It is not YAML at all, or too large or deep.
     """
-    text = _decode_or_report(path, content, problems)
     builder = _TreeBuilder(path, problems, budget)
     documents = []
-    for root in builder.parse_documents(text):
+    for root in builder.parse_documents(content):
         resets: list[KeyPath] = []
         clean = _extract_reset_tags(root, (), resets) if builder.has_reset_tags else root
         documents.append(Document(clean, resets, builder.anchored_keys))
     return documents
 
 
-def _decode_or_report(path: str, content: bytes, problems: ProblemCollector) -> str:
-    try:
-        return decode_text(content)
-    except DecodingError as error:
-        position = (path, error.line, error.column)
-        problems.add(position, "", str(error), "save the file as UTF-8")
-        raise LoadAborted from None
+def _split_lines(content: bytes, characters_max: int | None = None) -> list[str]:
+    """Return the lines of a file, or of its start, for the position and the hint of an error."""
+    try:  # libyaml's errors do not name the encoding, which the first two bytes decide
+        encoding = yaml.reader.Reader(content[:2]).encoding
+    except yaml.reader.ReaderError:  # they are not a whole character of UTF-8, or a forbidden one
+        encoding = "utf-8"
+    text = content.decode(encoding, "ignore")[:characters_max]
+    return _LINE_END_PATTERN.split(text.removeprefix("\ufeff"))
 
 
 def _extract_reset_tags(value: Any, path: KeyPath, resets: list[KeyPath]) -> Any:
@@ -194,18 +194,19 @@ class _TreeBuilder:
         self._unfinished_anchors: set[str] = set()
         self.anchored_keys: set[str] = set()
 
-    def parse_documents(self, text: str) -> list[Any]:
+    def parse_documents(self, content: bytes) -> list[Any]:
         try:
-            parser = _Loader(text)
+            parser = _Loader(content)
             self._next_event = parser.get_event
             return self._parse_stream()
         except yaml.reader.ReaderError as error:
-            read = text[: error.position]
-            if _Loader is not yaml.SafeLoader:  # libyaml counts bytes
-                read = text.encode()[: error.position].decode(errors="ignore")
-            before = LINE_END_PATTERN.split(read)
+            if error.encoding == "unicode":  # only the pure Python parser counts characters
+                before = _split_lines(content, error.position)
+            else:
+                before = _split_lines(content[: error.position])
             mark = (self._path, len(before), len(before[-1]) + 1)
-            self._problems.add(mark, "", f"is not valid YAML: {error.reason}")
+            hint = "save the file as UTF-8, without control characters"
+            self._problems.add(mark, "", f"is not valid YAML: {error.reason}", hint)
         except yaml.MarkedYAMLError as error:
             # What is left open is looked for where it starts, anything else where it is noticed.
             is_open = "flow" in (error.context or "") or "quoted" in (error.context or "")
@@ -217,9 +218,7 @@ class _TreeBuilder:
                 else (self._path, 1, 1)
             )
             context = f" {error.context}" if error.context else ""
-            cause, hint = _explain_yaml_error(
-                error.problem or "", LINE_END_PATTERN.split(text), mark
-            )
+            cause, hint = _explain_yaml_error(error.problem or "", _split_lines(content), mark)
             message = cause or f"is not valid YAML: {error.problem}{context}"
             self._problems.add(mark, "", message, hint)
         raise LoadAborted

@@ -60,7 +60,8 @@ def parse(key_id, key_file):
 def test_a_bad_eab_key_is_refused_without_showing_it(tmp_path, content):
     """It is empty, not base64url, or too long."""
     (tmp_path / "key").write_bytes(content)
-    with pytest.raises(UsageError, match="only the HMAC key") as raised:
+    cause = "only the HMAC key" if content.isascii() else "is not UTF-8"
+    with pytest.raises(UsageError, match=cause) as raised:
         parse("id", str(tmp_path / "key"))
     assert "secret" not in str(raised.value)
 

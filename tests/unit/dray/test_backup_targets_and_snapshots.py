@@ -5,7 +5,7 @@ import argparse
 import pytest
 
 from dray.cli.workflows.access.backup_credentials import add_target_flags, read_target_access
-from dray.errors import InvalidRequest
+from dray.errors import InvalidRequest, UsageError
 from dray.restic.location import derive_node_password, parse_location
 from dray.restic.selection import parse_moment, select_snapshot
 from dray.restic.snapshots import Snapshot
@@ -44,8 +44,7 @@ def test_a_snapshot_is_selected_by_latest_age_id_prefix_or_timestamp():
         parse_moment("yesterday", 0)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_s3_credentials_are_read_from_env_and_aws_files(tmp_path, encoding):
+def test_s3_credentials_are_read_from_env_and_aws_files(tmp_path):
     """Env files and AWS's files are read, also as Windows saves them."""
     parser = argparse.ArgumentParser()
     add_target_flags(parser)
@@ -54,10 +53,14 @@ def test_s3_credentials_are_read_from_env_and_aws_files(tmp_path, encoding):
         "export AWS_ACCESS_KEY_ID='a'\r\nAWS_SECRET_ACCESS_KEY=b/c= # new",
         "[default]\naws_access_key_id = a\naws_secret_access_key = b/c=\n[x]\naws_access_key_id=x",
     ):
-        (tmp_path / "keys").write_text(text, encoding)
+        (tmp_path / "keys").write_text(text, "utf-8-sig")
         access = read_target_access(args, "s3://bucket", "passphrase")
         assert (access.s3_access_key, access.s3_secret_key) == ("a", "b/c=")
         assert "b/c=" not in repr(access)
+    for encoding in ("utf-16", "utf-16-le", "latin-1"):
+        (tmp_path / "keys").write_text(f"{text}é", encoding)
+        with pytest.raises(UsageError, match=r"--s3-credentials-file: line .* as UTF-8"):
+            read_target_access(args, "s3://bucket", "passphrase")
 
 
 def test_the_endpoint_of_aws_settings_becomes_part_of_an_s3_url(monkeypatch):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
+from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
 from dray.host import leaving
 from dray.host.layout import HostLayout
 from dray.host.leaving import (
@@ -247,6 +247,9 @@ def test_an_environment_file_is_parsed_as_in_systemd(tmp_path: Path) -> None:
         '# a comment=1\n\nDRAY_NODE_NAME="n1"\n DRAY_NODE_LABELS=disk=ssd\nnothing\n;x=1'
     )
     assert read_environment_file(file) == {"DRAY_NODE_NAME": "n1", "DRAY_NODE_LABELS": "disk=ssd"}
+    file.write_text("DRAY_NODE_LABELS=city=Köln\n", "latin-1")
+    with pytest.raises(InvalidRequest, match=f"{file.name}: line 1 is not UTF-8"):
+        read_environment_file(file)
 
 
 @pytest.mark.parametrize("step", ["remove", "leave the store"])

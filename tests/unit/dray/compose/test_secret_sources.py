@@ -72,9 +72,9 @@ def test_the_sops_format_of_a_secret_is_detected_from_its_content(checkout, file
 
 @pytest.mark.parametrize(
     ("file_format", "encoding"),
-    [("dotenv", "utf-8"), ("dotenv", "utf-16"), ("binary", "utf-16"), ("binary", "utf-8-sig")],
+    [("dotenv", "utf-8"), ("binary", "utf-8-sig")],
 )
-def test_a_sops_file_resaved_with_crlf_or_utf16_is_decrypted(checkout, file_format, encoding):
+def test_a_sops_file_resaved_with_crlf_is_decrypted(checkout, file_format, encoding):
     """The program gets the bytes that it wrote, since it cannot read these."""
     original = encrypt("A=1", file_format)
     (checkout.directory / "saved").write_text(original, encoding, newline="\r\n")
@@ -83,6 +83,27 @@ def test_a_sops_file_resaved_with_crlf_or_utf16_is_decrypted(checkout, file_form
     assert loaded.project.secrets[0].content == b"A=1"
     assert loaded.config["services"]["web"]["environment"] == {"A": "1"}
     assert (checkout.directory / "sops.input").read_bytes() == original.encode()
+
+
+def test_a_sops_yaml_file_in_utf16_is_decrypted(checkout):
+    """YAML allows that encoding."""
+    original = encrypt('{"A": "1"}', "yaml")
+    (checkout.directory / "saved").write_text(original, "utf-16")
+    loaded = checkout.load("services: {web: {image: web, env_file: saved}}")
+    assert loaded.config["services"]["web"]["environment"] == {"A": "1"}
+    assert (checkout.directory / "sops.input").read_bytes() == original.encode()
+
+
+@pytest.mark.parametrize("file_format", FORMATS)
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+def test_other_sops_files_in_utf16_are_refused(checkout, file_format, encoding):
+    """The ciphertext must not pass for the secret. Even YAML needs a byte-order mark."""
+    if (file_format, encoding) == ("yaml", "utf-16"):
+        encoding = "utf-32"
+    (checkout.directory / "saved").write_text(encrypt("hunter2", file_format), encoding)
+    problem = checkout.reject(WITH_SECRET + "{file: saved}")
+    assert f"cannot decrypt {checkout.directory / 'saved'}" in problem
+    assert "save the file as UTF-8" in problem
 
 
 def test_a_sops_file_whose_content_has_a_bom_and_crlf_reaches_sops_unchanged(checkout):

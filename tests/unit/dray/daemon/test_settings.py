@@ -178,6 +178,8 @@ def test_a_wrong_setting_is_named_with_its_source(
         ("[node]\nname = 'x'", "dray.toml: node: no such setting"),
         ("name = ", "dray.toml is not TOML: Invalid value (at end of document)"),
         ("a = 1\nb = [", "is not TOML: "),
+        pytest.param("a = " + "[" * 5000, "is not TOML: ", id="deep"),
+        ("n\0a\0", "dray.toml is not TOML: line 1 contains a NUL byte and may be UTF-16"),
         ("gossip_port = 'x'", "gossip_port: must be an integer"),
         ("gossip_port = 1.5", "gossip_port: must be an integer"),
         ("log_level = []", "log_level: must be one of debug, "),

@@ -61,13 +61,6 @@ def test_quotes_comments_escapes_and_references_are_parsed(
     assert variables == expected
 
 
-def test_a_utf16_env_file_is_read() -> None:
-    """PowerShell's `>` writes it, with a byte-order mark."""
-    variables: dict[str, str] = {}
-    parse_env("A=é\r\nB=2\r\n".encode("utf-16"), variables, _ENVIRONMENT.get)
-    assert variables == {"A": "é", "B": "2"}
-
-
 @pytest.mark.parametrize(
     ("content", "line", "told"),
     [
@@ -81,7 +74,8 @@ def test_a_utf16_env_file_is_read() -> None:
         ),
         (b"A=pa${ss?word}", 1, "required variable ss is missing a value"),
         (b"A=1\nB\0=\0", 2, "contains a NUL byte and may be UTF-16; save the file as UTF-8"),
-        (b"A=1\nB=\xff\n", 2, "is not UTF-8: byte 0xff"),
+        (b"A=1\nB=\xff\n", 2, "is not UTF-8; save the file as UTF-8"),
+        ("A=1".encode("utf-16"), 1, "is not UTF-8; save the file as UTF-8"),
     ],
     ids=repr,
 )

@@ -8,6 +8,7 @@ import tracemalloc
 from typing import Any
 
 import pytest
+import yaml
 
 from dray.compose.parse.scalars import format_float, parse_plain_scalar
 from dray.compose.parse.tree import LoadAborted, ProblemCollector, mark_at, strip_marks
@@ -233,15 +234,32 @@ def test_a_byte_order_mark_selects_the_encoding(encoding: str) -> None:
     content = f"{mark}services:\r\n  web:\r\n    image: é\r\n".encode(encoding)
     (document,) = read_documents("f", content, ProblemCollector(), SizeBudget())
     assert strip_marks(document.root) == {"services": {"web": {"image": "é"}}}
+    assert mark_at(document.root, ("services", "web", "image")) == ("f", 3, 12)
 
 
-def test_invalid_utf16_is_reported_with_its_position() -> None:
-    """The place is told as for other files."""
+@pytest.mark.parametrize(
+    ("content", "position", "hint"),
+    [
+        ("a: 1\r\nb: é".encode("utf-16") + b"\0", "f:2:5", "as UTF-8"),
+        ("a: 上\r\nb: \x01".encode("utf-16"), "f:2:4", "control characters"),
+        ("a: é\r\nb: @c".encode("utf-16"), "f:2:4", "put it in quotes"),
+        ("é: \x01".encode("utf-8-sig"), "f:1:4", "control characters"),
+        ("a: 1".encode("utf-16-le"), "f:1:2", "as UTF-8"),
+        ("a: 1".encode("utf-16-be"), "f:1:1", "as UTF-8"),
+        ("a: 1\n# café au lait\n".encode("latin-1"), "f:2:6", "as UTF-8"),
+    ],
+    ids=["cut", "control", "syntax", "mark", "no mark, LE", "no mark, BE", "latin-1"],
+)
+@pytest.mark.parametrize("loader", [yaml.CSafeLoader, yaml.SafeLoader])
+def test_errors_have_their_position_in_any_encoding(monkeypatch, loader, content, position, hint):
+    """UTF-16 without a mark and Latin-1 are refused, not read with other values."""
+    monkeypatch.setattr("dray.compose.parse.yaml_text._Loader", loader)
     problems = ProblemCollector()
     with pytest.raises(LoadAborted):
-        read_documents("f", "a: 1\nb: é".encode("utf-16") + b"\0", problems, SizeBudget())
+        read_documents("f", content, problems, SizeBudget())
     (problem,) = problems.sorted_by_position()
-    assert str(problem.position) == "f:2:6"
+    assert str(problem.position) == position
+    assert hint in problem.hint
 
 
 @pytest.mark.parametrize(
