@@ -28,8 +28,5 @@ def hash_secret(secret: str) -> str:
 
 
 def mark_as_served(digest: bytes) -> bytes:
-    """Return what a node reports for the dashboard's route once its server works too.
-
-    An older node has no server, and reports the plain digest.
-    """
+    """Return what a node reports for the dashboard's route once its server works too."""
     return digest + b"+"

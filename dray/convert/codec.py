@@ -80,8 +80,8 @@ _SCALAR_CONVERTERS: Final = {
 }
 # String pairs that are not maps: order matters, or keys may repeat.
 _ORDERED_PAIR_FIELDS: Final = frozenset({("ContainerSpec", "extra_hosts"), ("Endpoint", "aliases")})
-# Defaults that are not sent, and so can never change. These fields were added to a message that is
-# stored and that older schedulers check for unknown fields: a spec without them keeps its bytes.
+# Defaults that are not sent, and so can never change. Stored digests cover the bytes of specs from
+# before these fields were added.
 _OMITTED_DEFAULTS: Final[dict[tuple[str, str], object]] = {
     ("VolumeSpec", "copies"): 1,
     ("VolumeSpec", "replication_interval_s"): 15.0,

@@ -34,7 +34,6 @@ from dray.errors import (
     AlreadyExists,
     AmbiguousWrite,
     DrayError,
-    FailedPrecondition,
     InvalidRequest,
     ResourceExhausted,
     RevisionConflict,
@@ -43,7 +42,7 @@ from dray.errors import (
 from dray.model import StoreRevision
 from dray.names import IdFactory, RequestId
 from dray.scheduler.commands.core.draft import Draft
-from dray.scheduler.store.core.codec import READ_FORMAT_VERSION, decode_as, encode
+from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import pending_change_key, request_key
 from dray.scheduler.store.core.records import RequestRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -277,7 +276,6 @@ class Committer:
             another write was first.
         """
         started_s = self._clock.monotonic_s()
-        _check_scheduler_versions(draft)
         await self._check_etcd_quota(draft)
         pending = None
         try:
@@ -379,22 +377,6 @@ class Committer:
                 f"this scheduler's view of the store is behind revision {revision}",
                 hint="try another scheduler",
             ) from error
-
-
-def _check_scheduler_versions(draft: Draft) -> None:
-    """Refuse a write that a scheduler of the cluster could not read.
-
-    Raises:
-        FailedPrecondition: There is an older one.
-    """
-    for peer in draft.snapshot_after.schedulers.values():
-        if peer.reads < READ_FORMAT_VERSION:
-            raise FailedPrecondition(
-                f"the scheduler at {peer.address} runs dray {peer.version}, which does not "
-                f"support a change of project {draft.project} as large as this; nothing was "
-                "changed",
-                hint="upgrade that scheduler, then try again",
-            )
 
 
 def _stale_snapshot_from_conflict(draft: Draft, conflict: Conflict) -> _StaleSnapshot:

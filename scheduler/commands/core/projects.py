@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
 from dray.compose.changes.diff import CONTENT_PATH_PATTERN
-from dray.errors import AlreadyExists, DrayError, FailedPrecondition, InvalidRequest, Unimplemented
+from dray.errors import AlreadyExists, DrayError, FailedPrecondition, InvalidRequest
 from dray.model import (
     JOB_KINDS,
     ConfigSpec,
@@ -553,15 +553,7 @@ def _needs_retry(
 def _can_retry_in_place(snapshot: Snapshot, record: ServiceRecord) -> bool:
     """Return whether a failed service starts its containers again; a failed update does not."""
     key = ServiceKey(record.project, record.spec.name)
-    return (
-        record.spec.keeps_containers
-        and _restarts_in_place(snapshot)
-        and not has_failed_rollout_or_job(snapshot, key)
-    )
-
-
-def _restarts_in_place(snapshot: Snapshot) -> bool:
-    return snapshot.leader is None or snapshot.leader.record.restarts_in_place
+    return record.spec.keeps_containers and not has_failed_rollout_or_job(snapshot, key)
 
 
 def has_failed_rollout_or_job(snapshot: Snapshot, key: ServiceKey) -> bool:
@@ -784,8 +776,6 @@ def restart_services(
     Raises:
         DrayError: A service does not exist, or is the run of a job.
     """
-    if in_place and not _restarts_in_place(snapshot):
-        raise Unimplemented("the leader cannot restart in place", hint="upgrade it first")
     record = find_writable_project(snapshot, project, call)
     specs = {
         name: service_record.spec for name, service_record in services_of(snapshot, project).items()

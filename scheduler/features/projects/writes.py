@@ -74,7 +74,6 @@ from dray.scheduler.features.volumes.core.releases import (
 from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.state.core.closed_routes import (
-    check_new_closed_routes,
     check_revert_keeps_routes,
     list_kept_restrictions,
     list_lost_auth_warnings,
@@ -141,8 +140,6 @@ class ProjectWriteHandlers(Handlers):
             await asyncio.to_thread(check_project, spec)
         elif not request.is_partial:  # else it is checked with the rest of the project
             check_project(spec)
-        if any(route.is_closed for service in spec.services for route in service.dray.ingress):
-            check_new_closed_routes(self._states.current(), spec.name, spec.services)
         for _ in range(_CONTENT_CONFLICT_ATTEMPTS_MAX):
             before = self._environment.mirror.snapshot
             try:

@@ -30,10 +30,7 @@ from dray.scheduler.features.web.core.settings import (
     update_settings,
 )
 from dray.scheduler.features.web.core.status import describe_web
-from dray.scheduler.state.core.closed_routes import (
-    check_can_close_routes,
-    list_balancer_warnings,
-)
+from dray.scheduler.state.core.closed_routes import list_balancer_warnings
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.web_records import WebRecord
@@ -63,8 +60,6 @@ class WebHandlers(Handlers):
         if request.allow_list.HasField("host"):
             host = request.allow_list.host
         allow = tuple(request.allow_list.allow) if request.HasField("allow_list") else None
-        if allow:
-            check_can_close_routes(self._states.current(), "the dashboard")
         change = WebChange(
             host,
             request.session_ttl_s if request.HasField("session_ttl_s") else None,

@@ -1,4 +1,4 @@
-"""Checks that a cluster can close routes, and warns of the ways around a closed route."""
+"""Checks that a revert opens no closed route, and warns of the ways around one."""
 
 from __future__ import annotations
 
@@ -25,7 +25,6 @@ from dray.scheduler.state.core.ingress.routes import digest_service_routes
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views.text import join_truncated
-from dray.wire_versions import WireMinor
 
 _NAMES_SHOWN_MAX: Final = 5
 
@@ -41,44 +40,6 @@ class _Bypass(NamedTuple):
     url: str
     way: str
     is_serious: bool
-
-
-def check_new_closed_routes(
-    state: ClusterState, project: str, services: Iterable[ServiceSpec]
-) -> None:
-    """Refuse to close further routes in a cluster that cannot; see `check_can_close_routes`."""
-    stored = (record.spec for record in services_of(state.snapshot, project).values())
-    if added := _list_closed_urls(services) - _list_closed_urls(stored):
-        check_can_close_routes(state, min(added))
-
-
-def check_can_close_routes(state: ClusterState, url: str) -> None:
-    """Refuse while a manager or a proxy's node would refuse the admitted clients, too.
-
-    Only the leader knows the nodes' releases. Elsewhere, the wait for the routes reports them.
-
-    Raises:
-        FailedPrecondition: One runs an earlier release.
-    """
-    older = [
-        f"the manager at {scheduler.address}"
-        for scheduler in state.snapshot.schedulers.values()
-        if scheduler.wire_minor < WireMinor.CLOSED_ROUTES
-    ]
-    if leader := state.leader_state:
-        for placed in state.task_index.tasks_of_service(PROXY):
-            node = leader.observed.nodes.get(placed.node_id)
-            if node and node.info and 0 < node.info.wire_minor < WireMinor.CLOSED_ROUTES:
-                older.append(f"node {node.info.name}")
-    if older:
-        raise FailedPrecondition(
-            f"{url} cannot be closed: {max(older)} runs an earlier release of dray",
-            hint="finish `dray cluster upgrade` first",
-        )
-
-
-def _list_closed_urls(services: Iterable[ServiceSpec]) -> set[str]:
-    return {route.url for spec in services for route in spec.dray.ingress if is_restricted(route)}
 
 
 def check_revert_keeps_routes(before: Snapshot, after: Snapshot, project: str) -> None:

@@ -11,7 +11,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cluster import older_wording
 from dray.cluster.ingress import PROXY
 from dray.cluster.node_messages import LoadedRoutes
 from dray.cluster.port_reports import PortRefusal, digest_ports
@@ -36,7 +35,6 @@ from dray.scheduler.state.core.ingress.routes import (
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SlotState, Task
-from dray.wire_versions import WireMinor
 
 CONFIRMATION_TIMEOUT_S: Final = 15.0  # from a task's start; one slow node must not block deploys
 _ALL_PORTS: Final = ""
@@ -112,13 +110,8 @@ def assess_ports(
 
 
 def _list_refusals(node: NodeObservation, key: ServiceKey, wanted: bytes) -> Sequence[PortRefusal]:
-    if node.service_ports is None:  # an older release, which reports only failures
-        return [
-            PortRefusal(_ALL_PORTS, reason)
-            for fault in node.faults
-            for service, reason in older_wording.parse_unpublished(fault.message)
-            if service == f"{key.project}/{key.service}"
-        ]
+    if node.service_ports is None:  # it has not reported on this stream yet
+        return ()
     if (ports := node.service_ports.get(key)) is None:
         return (_UNCONFIRMED,) if wanted else ()
     return ports.refusals if ports.digest == wanted else (_UNCONFIRMED,)
@@ -205,7 +198,6 @@ def describe_unconfirmed_routes(
     if locked := next(filter(is_locked, routes), None):
         cause = "an earlier release of dray has dropped its restriction; run `dray up`"
         return {f"{locked.url} refuses all requests: {cause}": True}
-    is_closed = any(route.is_closed for route in routes)
     names_by_cause: defaultdict[tuple[str, bool], list[str]] = defaultdict(list)
     for item in proxies:
         node, record = observed.nodes.get(item.node_id), snapshot.nodes.get(item.node_id)
@@ -213,11 +205,7 @@ def describe_unconfirmed_routes(
             continue
         if observed.is_task_broken(item.task.task_id):
             continue
-        if is_closed and node.info and 0 < node.info.wire_minor < WireMinor.CLOSED_ROUTES:
-            cause = ", whose earlier release of dray refuses all requests to closed routes"
-            names_by_cause[cause, True].append(record.name)
-            continue
-        if node.routes is None:  # an older node never reports them
+        if node.routes is None:  # it has not reported on this stream yet
             if wanted and (node.is_catching_up or node.condition is NodeCondition.UNKNOWN):
                 names_by_cause[" yet", False].append(record.name)
             continue

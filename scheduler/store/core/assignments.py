@@ -18,7 +18,7 @@ Form 2, used when some of the tasks have devices, is followed by
     u16 tasks
         u32 number of the task, from 0 · u8 devices · u16 length · id of a device       for each
 
-`stop` is 2 for a stop that needs a successor, which earlier releases read as a plain stop.
+`stop` is 2 for a stop that needs a successor.
 
 Ids are in their text form (26 bytes of ASCII): ten bytes more than their bits, and no conversion.
 What tasks run is not included: it is stored once, by service revision. The assignment's mod

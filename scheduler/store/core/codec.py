@@ -24,9 +24,7 @@ from dray.scheduler.store.v1 import records_pb2
 
 register(records_pb2.DESCRIPTOR)
 
-READ_FORMAT_VERSION: Final = (
-    1  # raised with each new kind of record that every scheduler must be able to read
-)
+READ_FORMAT_VERSION: Final = 1  # of `SchedulerRecord.reads`
 
 
 class _Record(Protocol):

@@ -48,8 +48,8 @@ class LeaderRecord:
         since_unix_s: When it was elected.
         lease: Its lease, which another scheduler revokes once it has proof that it is dead.
         sole_lease: The long lease of a sole manager, which the key is attached to instead; 0: none.
-        checks_deputy_leases: It respects the singleton leases that other managers renew.
-        restarts_in_place: It carries out `ServiceRecord.restarted_revision`.
+        checks_deputy_leases: Always true. Without it, a manager of 904913595 renews no leases.
+        restarts_in_place: Always true. Without it, a manager of 904913595 refuses such a restart.
     """
 
     scheduler_id: SchedulerId
@@ -74,12 +74,12 @@ class SchedulerRecord:
         version: Its version of dray.
         node_id: Node id of its host; None: it runs on a host that is no node.
         since_unix_s: When it started.
-        reads: Its `codec.READ_FORMAT_VERSION`: the newest store format that it can read.
+        reads: Always 1. With less, a manager of 904913595 refuses large changes.
         backup_problem: Why its last backup of the cluster failed; empty: it did not, or makes none.
         store_signer: Id of the CA that signed the certificate of its host's etcd; empty: there is
             no managed etcd there, or an older release started it.
         store_trusted: Ids of the CAs that this etcd trusts until it restarts.
-        wire_minor: The minor version of the wire protocol that it speaks; 0: one before 20.
+        wire_minor: The minor version of the wire protocol that it speaks.
     """
 
     scheduler_id: SchedulerId

@@ -1,8 +1,8 @@
 """Follows the planner's stored timers, so that a new leader continues its predecessor's time.
 
 A timer is the planner time at which a wait began. It is stored right away, so a scheduler that sees
-it arrive learns the leader's time without trusting either wall clock. This also works with leaders
-of earlier releases. A delay makes the estimate too low, which can only lengthen a wait.
+it arrive learns the leader's time without trusting either wall clock. A delay makes the estimate
+too low, which can only lengthen a wait.
 """
 
 from __future__ import annotations

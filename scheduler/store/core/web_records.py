@@ -46,7 +46,7 @@ class WebRecord:
 def swap_closed_host(record: WebRecord) -> WebRecord:
     """Convert a record to its stored form, or back.
 
-    An earlier release ignores `allow`, so it must find no host, and take the dashboard as disabled.
+    With `allow`, the host name is stored in `closed_host`, which is where 904913595 reads it.
     """
     if not record.allow:
         return record

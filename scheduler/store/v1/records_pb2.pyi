@@ -67,9 +67,9 @@ class LeaderRecord(_message.Message):
     scheduler may revoke it.
     """
     checks_deputy_leases: _builtins.bool
-    """Whether it respects the singleton leases that other managers renew."""
+    """Always true. Without it, a manager of 904913595 renews no leases."""
     restarts_in_place: _builtins.bool
-    """Whether it carries out `ServiceRecord.restarted_revision`."""
+    """Always true. Without it, a manager of 904913595 refuses a restart in place."""
     def __init__(
         self,
         *,
@@ -122,9 +122,7 @@ class SchedulerRecord(_message.Message):
     since_unix_s: _builtins.float
     """When it started."""
     reads: _builtins.int
-    """What it can read of the store: 1: changes that are too large for one transaction, and
-    environments that are stored apart; 0: neither.
-    """
+    """Always 1. With less, a manager of 904913595 refuses large changes."""
     backup_problem: _builtins.str
     """Why its last backup of the cluster failed; empty: it did not, or makes none."""
     store_signer: _builtins.str
@@ -132,7 +130,7 @@ class SchedulerRecord(_message.Message):
     there, or an older release started it.
     """
     wire_minor: _builtins.int
-    """The minor version of the wire protocol that it speaks; 0: one before 20."""
+    """The minor version of the wire protocol that it speaks."""
     @_builtins.property
     def store_trusted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of the authorities that this etcd trusts until it starts again, at most 8."""
@@ -2860,7 +2858,7 @@ class WebRecord(_message.Message):
     sealed_by: _builtins.int
     """Number of the key that encrypted it."""
     closed_host: _builtins.str
-    """With `allow`, the host name is stored here, so that an earlier release takes it as disabled."""
+    """With `allow`, the host name is stored here, and `host` is empty."""
     @_builtins.property
     def provider(self) -> _cluster_pb2.WebProvider:
         """The OpenID provider; without an issuer there is none."""

@@ -15,18 +15,17 @@ from dray.cluster.web import WEB_SERVICE, hash_secret, mark_as_served
 from dray.convert import from_proto, to_proto
 from dray.daemon.log import get_logger
 from dray.model import SlotKey
-from dray.names import SchedulerId
 from dray.scheduler.features.ingress.config_push import _build_config
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import ingress_key, scheduler_key
-from dray.scheduler.store.core.records import IngressKey, SchedulerRecord
+from dray.scheduler.store.core.keys import ingress_key
+from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.interface import Put
 from tests.contract.client.certificate_issuing import user
 from tests.contract.client.cli_users import Person, administered
 from tests.contract.client.deploy_keys import CA, NOW_S
 from tests.contract.client.in_process_dashboard import HOST
 from tests.contract.client.rig import with_nodes
-from tests.support.builders import a_task, an_id, node_id
+from tests.support.builders import a_task, node_id
 
 
 def report_route(made, digest):
@@ -39,7 +38,7 @@ def report_route(made, digest):
 
 @pytest.mark.slow
 async def test_web_enable_succeeds_only_once_the_nodes_serve_the_dashboard(tmp_path):
-    """A node of an older release loads the route, but has no server."""
+    """A node that has loaded the route may still be starting its server."""
     admin = await asyncio.to_thread(Person, tmp_path / "admin")
     async with administered(CA, admin) as made, made.client(tls=user(CA, "root")) as root:
         await with_nodes(made, 1)
@@ -53,10 +52,10 @@ async def test_web_enable_succeeds_only_once_the_nodes_serve_the_dashboard(tmp_p
         assert (
             config.web.host == config.targets[0].route.host == config.certificates[0].host == HOST
         )
-        report_route(made, config.targets[0].digest)
+        report_route(made, b"")
         status, _, error = await admin.run("web", "enable", HOST, "--timeout", "1s")
         assert status
-        assert "n1: its version of dray cannot serve" in error
+        assert "n1: it has not confirmed it yet" in error
         report_route(made, mark_as_served(config.targets[0].digest))
         assert (
             await admin.does("web", "enable", HOST.upper()) == f"https://{HOST} is served by n1\n"
@@ -74,7 +73,7 @@ async def test_web_enable_succeeds_only_once_the_nodes_serve_the_dashboard(tmp_p
 
 @pytest.mark.slow
 async def test_the_dashboards_address_list_stays_until_it_is_replaced(tmp_path):
-    """A mistyped list is refused, as is any while a manager runs an earlier release."""
+    """A mistyped list is refused."""
     admin = await asyncio.to_thread(Person, tmp_path / "admin")
     async with administered(CA, admin) as made, made.client(tls=user(CA, "root")) as root:
         await root.apply_project(proxy_project(IMAGE, Acme(), is_everywhere=True))
@@ -91,6 +90,3 @@ async def test_the_dashboards_address_list_stays_until_it_is_replaced(tmp_path):
         assert await enable("--allow", "192.0.2.1/24") == (True, office)
         assert "allow 192.0.2.0/24" in (await admin.run("ingress", "status"))[1]
         assert await enable("--allow", "any") == (False, ())
-        older = SchedulerRecord(SchedulerId(an_id(9)), "192.0.2.9:7400")
-        await made.write(Put(scheduler_key(older.scheduler_id), encode(older)))
-        assert await enable("--allow", office[0]) == (True, ())

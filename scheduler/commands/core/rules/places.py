@@ -96,7 +96,8 @@ def list_unshared_warnings(
 def list_replaced_directory_warnings(before: Snapshot, after: Snapshot, project: str) -> list[str]:
     """Return the servers' read-only directories in whose place a service now gets other files.
 
-    That happens with an older client, or if another computer deploys the mount as writable.
+    That happens if a client sends no directories, or another computer deploys the mount as
+    writable.
     """
     services, warnings = services_of(after, project), []
     for name, old in sorted(services_of(before, project).items()):

@@ -1,8 +1,7 @@
 """Decides which files a new revision names, and how many revisions keep theirs.
 
 Revisions whose tasks are interchangeable (`keeps_tasks_of`) name the same files: one with other
-files gets another `force` counter. So the planner, also that of an earlier release, needs no
-knowledge of contents.
+files gets another `force` counter. So the planner needs no knowledge of contents.
 """
 
 from __future__ import annotations

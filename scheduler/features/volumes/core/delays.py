@@ -12,7 +12,6 @@ from dray.cluster.replication import REVOCATION_SILENCE_S, WriteLease
 from dray.data.replication import DEFAULT_FAILOVER_SILENCE_S, find_least_loss_s
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.wire_versions import WireMinor
 
 _CLOCK_DRIFT_FACTOR: Final = 1.125  # a witness's clock may run this much faster than the writer's
 
@@ -66,17 +65,7 @@ def choose_lease_extension_s(view: ReplicationView, group: VolumeGroup) -> float
     # interval by which a round is late when the leader changes.
     reserved_s = max(find_least_loss_s(v.spec) for v in group.volumes) + group.interval_s / 2
     within_loss_s = group.loss_max_s - reserved_s
-    extension_s = min(within_wait_s, within_loss_s)
-    return extension_s if extension_s > 0 and not _has_older_manager(view) else 0.0
-
-
-def _has_older_manager(view: ReplicationView) -> bool:
-    """Return whether a manager could become a leader that cannot revoke an extended lease."""
-    managers = (node_id for node_id, record in view.snapshot.nodes.items() if record.is_manager)
-    return any(
-        node.info is not None and node.info.wire_minor < WireMinor.EXTENDED_LEASES
-        for node in filter(None, map(view.observed.nodes.get, managers))
-    )
+    return max(0.0, min(within_wait_s, within_loss_s))
 
 
 def find_expiry_silence_s(lease: WriteLease) -> float:

@@ -14,7 +14,6 @@ from dray.scheduler.state.core.symptoms import Symptom, suggest
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import DirectoryAction, DirectoryCommand, HostPathReport, NextAction, Problem
-from dray.wire_versions import WireMinor
 
 
 def list_commands(
@@ -144,7 +143,6 @@ def _choose_action(
 
 def _is_unknown_to_node(nodes: NodeObservations, pin: VolumePin) -> bool:
     node = nodes.get(pin.node_id)
-    if node is None or node.info is None or node.condition is not NodeCondition.READY:
+    if node is None or node.condition is not NodeCondition.READY:
         return False
-    can_report = node.info.wire_minor >= WireMinor.HOST_PATHS and pin.volume in node.volumes
-    return can_report and not pin.is_removed and not is_path_kept_live(nodes, pin)
+    return pin.volume in node.volumes and not pin.is_removed and not is_path_kept_live(nodes, pin)

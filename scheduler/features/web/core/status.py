@@ -14,7 +14,6 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import digest_web_route
 from dray.scheduler.store.core.records import IngressKey
 from dray.views import GetWebResponse, Role, WebNode
-from dray.wire_versions import WireMinor
 
 _SESSIONS_LISTED_MAX: Final = 1_000
 _LOST_CONDITIONS: Final = frozenset({NodeCondition.DOWN, NodeCondition.UNREACHABLE})
@@ -54,7 +53,6 @@ def _list_nodes(state: ClusterState) -> Iterator[WebNode]:
     if state.leader_state is None:
         return
     observed, digest = state.leader_state.observed, digest_web_route(state.snapshot)
-    is_closed = bool(state.snapshot.web and state.snapshot.web.allow)
     proxies = state.task_index.tasks_of_service(PROXY)
     for node_id in {item.node_id for item in proxies if not item.task.stop}:
         node, record = observed.nodes.get(node_id), state.snapshot.nodes.get(node_id)
@@ -63,11 +61,7 @@ def _list_nodes(state: ClusterState) -> Iterator[WebNode]:
         loaded = (node.routes or {}).get(WEB_SERVICE) or LoadedRoutes(WEB_SERVICE)
         if node.condition in _LOST_CONDITIONS:
             yield WebNode(record.name, f"it is {node.condition.name.lower()}", is_lost=True)
-        elif is_closed and node.info and 0 < node.info.wire_minor < WireMinor.CLOSED_ROUTES:
-            yield WebNode(record.name, "its version of dray knows no --allow, and admits nobody")
         elif loaded.error or loaded.digest == mark_as_served(digest):
             yield WebNode(record.name, loaded.error)
-        elif loaded.digest == digest:
-            yield WebNode(record.name, "its version of dray cannot serve the dashboard")
         else:
             yield WebNode(record.name, node.ingress_error or "it has not confirmed it yet")

@@ -48,7 +48,6 @@ _DIGEST_PREFIX_CHARS: Final = 12
 _LONGEST_VIP: Final = "255.255.255.255"
 
 START_MIN_S: Final = 30.0  # allowed for any container to be created and to listen
-STOPPED_WAIT_S: Final = 10  # for older nodes, which ignore `IngressTarget.is_stopped`
 DEAD_WAIT_S: Final = 1  # the shortest that a proxy can be given
 WAIT_MAX_S: Final = 300  # browsers give up then
 _WEB_BODY_BYTES_MAX: Final = 65_536
@@ -350,8 +349,6 @@ def request_wait_s(spec: ServiceSpec) -> int:
 
     That is the longest gap in a stop-first update or a restart, and covers scaling from zero.
     """
-    if spec.is_stopped:
-        return STOPPED_WAIT_S
     container = spec.task.container
     start_s = max(START_MIN_S, _time_until_unhealthy_s(container.healthcheck))
     return math.ceil(min(container.stop_grace_s + start_s, WAIT_MAX_S))

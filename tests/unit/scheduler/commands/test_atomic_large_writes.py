@@ -13,16 +13,15 @@ import pytest
 
 from dray.clock import SystemClock
 from dray.daemon.log import get_logger
-from dray.errors import FailedPrecondition, ResourceExhausted
+from dray.errors import ResourceExhausted
 from dray.model import ClusterRecord, EnvVar, ProjectSpec, ServiceSpec, StoreRevision
-from dray.names import RequestId, SchedulerId
+from dray.names import RequestId
 from dray.scheduler.commands.commit import Committer, WriteIntent
 from dray.scheduler.commands.core import projects as writes
 from dray.scheduler.commands.core import transaction
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Conflict, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
@@ -239,19 +238,6 @@ async def test_a_change_that_would_fill_etcd_is_refused_before_any_write() -> No
         with pytest.raises(ResourceExhausted, match="bytes in etcd"):
             await world.write(mirror, lambda view, call: writes.apply_project(view, wanted, call))
         assert world.data.revision == before
-
-
-async def test_a_large_write_is_refused_while_an_older_scheduler_is_registered() -> None:
-    """It says which one to upgrade; small changes go on."""
-    world = await _made()
-    old = SchedulerRecord(SchedulerId(an_id(3)), "10.0.0.3:7400", "0.1.0")
-    put = Put(keys.scheduler_key(old.scheduler_id), encode(old))
-    await MemoryStore(world.data).commit(Txn((), (put,)))
-    async with world.mirrored() as mirror:
-        with pytest.raises(FailedPrecondition, match=r"10\.0\.0\.3:7400 runs dray 0\.1\.0"):
-            await world.write(mirror, _applying("a:2", 0, SERVICES))
-        scales = {"s001": 2}
-        await world.write(mirror, lambda v, call: writes.scale_services(v, "shop", scales, call))
 
 
 @pytest.mark.slow

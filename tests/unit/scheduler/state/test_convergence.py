@@ -6,13 +6,10 @@ import pytest
 
 from dray.cluster.port_reports import PortRefusal, ServicePorts, digest_ports
 from dray.model import (
-    UNPUBLISHED,
     AttemptReport,
     AttemptState,
     Dependency,
     DependencyCondition,
-    Fault,
-    FaultKind,
     Health,
     NetworkMode,
     NodeCondition,
@@ -43,7 +40,7 @@ from tests.support.builders import (
 
 PORTS = (a_port(80, 22),)
 IN_USE = "port 22/tcp is used by another program on the host"
-OLD_NODE = NodeObservation(NodeCondition.READY, 0.0)
+SILENT_NODE = NodeObservation(NodeCondition.READY, 0.0)
 HEALTHY = AttemptReport(task_id(1), 1, AttemptState.RUNNING, health=Health.HEALTHY)
 
 
@@ -51,16 +48,13 @@ def reporting(ports=PORTS, refused=(), busy=()):
     """Return a node that has these ports of shop/web in its table."""
     refusals = tuple(PortRefusal(port, IN_USE) for port in refused)
     service_ports = {a_key(): ServicePorts(a_key(), digest_ports(ports), refusals)} if ports else {}
-    return replace(OLD_NODE, service_ports=service_ports, busy_ports=busy)
+    return replace(SILENT_NODE, service_ports=service_ports, busy_ports=busy)
 
 
 BUSY = reporting(refused=["22/tcp"], busy=("22/tcp",))
-OLD_BUSY = replace(
-    OLD_NODE, faults=(Fault(FaultKind.NETWORK_BROKEN, 0.0, f"shop/web{UNPUBLISHED}{IN_USE}"),)
-)
 
 
-def view(specs, tasks, reports, nodes=(OLD_NODE,), notes=None, now_unix_s=1.0):
+def view(specs, tasks, reports, nodes=(SILENT_NODE,), notes=None, now_unix_s=1.0):
     """Return the view of the first service, with all tasks on node 1."""
     records = [a_record(spec) for spec in specs]
     numbers = range(1, len(nodes) + 1)
@@ -81,14 +75,13 @@ def view_web(*nodes, ports=PORTS, **options):
 @pytest.mark.parametrize(
     ("nodes", "is_converged", "is_blocked", "lacking"),
     [
-        pytest.param([reporting(), OLD_NODE], True, False, 0, id="confirmed"),
+        pytest.param([reporting(), SILENT_NODE], True, False, 0, id="confirmed"),
         pytest.param([reporting(), reporting(())], False, False, 1, id="not seen yet"),
         pytest.param([reporting((a_port(81, 22),))], False, False, 1, id="old target"),
         pytest.param([reporting(), BUSY], True, False, 1, id="busy on one node"),
         pytest.param([BUSY, BUSY], False, True, 2, id="busy on all"),
         pytest.param([BUSY, replace(BUSY, busy_ports=())], False, False, 2, id="only just"),
         pytest.param([BUSY, reporting(())], False, False, 2, id="one may yet publish"),
-        pytest.param([BUSY, OLD_BUSY], False, False, 2, id="an older node cannot tell"),
         pytest.param([replace(BUSY, condition=NodeCondition.DOWN)], False, False, 0, id="stale"),
     ],
 )

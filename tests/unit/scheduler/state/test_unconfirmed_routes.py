@@ -6,7 +6,6 @@ import pytest
 
 from dray.cluster.ingress import PROXY
 from dray.cluster.node_messages import LoadedRoutes
-from dray.errors import FailedPrecondition
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -17,17 +16,14 @@ from dray.model import (
 )
 from dray.scheduler.features.projects.core.problems import list_service_symptoms
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
-from dray.scheduler.state.core.closed_routes import (
-    check_can_close_routes,
-    list_stale_proxies,
-)
+from dray.scheduler.state.core.closed_routes import list_stale_proxies
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.confirmations import describe_unconfirmed_routes
 from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.ingress.routes import digest_routes, ingress_targets
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.records import IngressKey
-from tests.support.builders import a_key, a_record, a_service, a_snapshot, a_task, an_info, node_id
+from tests.support.builders import a_key, a_record, a_service, a_snapshot, a_task, node_id
 
 OPEN = (IngressRoute("bank.test", 80),)
 CLOSED = (replace(OPEN[0], users=(("bob", "hash"),)),)
@@ -37,7 +33,7 @@ NOT_ACTIVE = "its routes are not active on n1"
 
 
 def describe(wanted, loaded, error="", state=AttemptState.RUNNING, rejection=""):
-    """Compare shop/web's routes with those of one proxy; None: its node is too old to report."""
+    """Compare shop/web's routes with those of one proxy; None: its node has not reported."""
     routes = None if loaded is None else LoadedRoutes(a_key(), digest_routes(loaded), rejection)
     return describe_state(make_snapshot(wanted), routes, error, state)
 
@@ -109,8 +105,8 @@ def test_a_route_with_a_secret_certificate_is_unconfirmed_until_the_proxy_loads_
     assert not describe_state(stored, LoadedRoutes(a_key(), ingress_targets(stored)[0].digest))
 
 
-def test_later_configs_stopped_proxies_and_older_nodes_are_not_awaited():
-    """Not a later configuration, a proxy that is not running, or an older node."""
+def test_later_configs_stopped_proxies_and_silent_nodes_are_not_awaited():
+    """Not a later configuration, a proxy that is not running, or a node without a report."""
     assert not describe(OPEN, OPEN, "no port")
     assert not describe(CLOSED, OPEN, state=AttemptState.FAILED)
     assert not describe(CLOSED, None)
@@ -124,7 +120,7 @@ def test_later_configs_stopped_proxies_and_older_nodes_are_not_awaited():
         ({"routes": None}, False),
         ({"condition": NodeCondition.DOWN}, False),
     ],
-    ids=["its daemon restarts", "it has reconnected", "an older node", "down"],
+    ids=["its daemon restarts", "it has reconnected", "it has caught up", "down"],
 )
 def test_route_confirmation_waits_for_a_proxy_whose_node_daemon_is_restarting(changes, waits):
     """It goes on serving the site without the new password."""
@@ -137,7 +133,7 @@ def test_route_confirmation_waits_for_a_proxy_whose_node_daemon_is_restarting(ch
 
 
 def test_a_closed_route_names_the_proxies_that_cannot_apply_it():
-    """One of an earlier release fails the deployment, and a lost one gets a warning."""
+    """A lost one gets a warning, unless it has confirmed the route."""
     snapshot = make_snapshot((replace(OPEN[0], allow=("192.0.2.7",)),))
 
     def build_state(**changes):
@@ -147,15 +143,6 @@ def test_a_closed_route_names_the_proxies_that_cannot_apply_it():
             snapshot, TaskIndex(snapshot), LeaderState(replace(observed, nodes={node_id(1): node}))
         )
 
-    older = build_state(info=replace(an_info(), wire_minor=19))
-    causes = describe_unconfirmed_routes(
-        snapshot, older.leader_state.observed, older.task_index, a_key()
-    )
-    assert [("earlier release" in text, is_final) for text, is_final in causes.items()] == [
-        (True, True)
-    ]
-    with pytest.raises(FailedPrecondition, match="node n1 runs an earlier release"):
-        check_can_close_routes(older, "it")
     lost = build_state(condition=NodeCondition.UNREACHABLE)
     (warning,) = diagnose(lost, list_service_symptoms(lost, a_key(), {}), ()).warnings
     assert (warning.service, warning.cause.endswith(": n1")) == ("web", True)

@@ -30,9 +30,9 @@ def test_the_request_hold_timeout_is_the_stop_grace_period_plus_the_startup_time
     assert request_wait_s(a_service(container=container)) == wait_s
 
 
-def test_a_stopped_service_has_a_shorter_request_timeout() -> None:
-    """Other replica counts make no difference, so scaling reloads no proxy."""
-    assert [request_wait_s(a_service(replicas=count)) for count in (0, 1, 9)] == [10, 40, 40]
+def test_the_request_hold_timeout_does_not_depend_on_the_replicas() -> None:
+    """So scaling reloads no proxy."""
+    assert [request_wait_s(a_service(replicas=count)) for count in (0, 1, 9)] == [40, 40, 40]
 
 
 def test_every_ingress_target_carries_the_request_hold_timeout() -> None:

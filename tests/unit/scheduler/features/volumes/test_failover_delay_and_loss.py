@@ -17,12 +17,10 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.extended_leases import remove_marker
 from dray.scheduler.store.core.records import JobVerdict, VolumePin
 from dray.scheduler.store.core.volume_records import is_armed
-from tests.support.builders import a_slot, an_info
+from tests.support.builders import a_slot
 from tests.unit.scheduler.features.volumes.builders import (
     DATA,
     LEASE,
-    N1,
-    N2,
     cluster,
     declare,
     group_of,
@@ -32,8 +30,6 @@ from tests.unit.scheduler.features.volumes.builders import (
     take_over,
     with_container,
     with_extensions,
-    with_managers,
-    with_node,
     with_state,
     with_store,
 )
@@ -74,14 +70,6 @@ def test_a_fast_witness_does_not_end_an_extended_lease_early(extension_s):
     writes_for_s = (WRITE_LEASE_S + extension_s) / writer_rate
     assert not has_expired(writes_for_s * witness_rate + KILL_MARGIN_S)
     assert has_expired(DEFAULT_FAILOVER_SILENCE_S)
-
-
-def test_no_lease_is_extended_beside_an_older_manager():
-    """As the leader, it could not fail over."""
-    view = with_node(
-        with_managers(protected(), N1, N2), N2, info=replace(an_info(2), wire_minor=17)
-    )
-    assert delays.choose_lease_extension_s(view, group_of(view)) == 0.0
 
 
 def test_an_older_leader_cannot_fail_over_until_the_node_has_a_short_lease():
