@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -375,18 +376,25 @@ async def test_a_project_is_deleted_only_after_nodes_remove_its_volumes(
 
 
 async def test_a_deposed_leader_removes_no_volume(executor: ThreadPoolExecutor) -> None:
-    """What a later leader has let be made again is not its to remove."""
+    """It loses its key after the round's last write, so only the check of the fence can notice."""
     async with leading(executor) as world:
+        commit, is_deposed, round_ended = world.store.commit, False, asyncio.Event()
+
+        async def depose_before_the_check(txn: Txn):
+            nonlocal is_deposed
+            if not txn.operations:
+                await world.write(Delete(keys.LEADER_KEY))
+                is_deposed = True
+            return await commit(txn)
+
+        world.store.commit = depose_before_the_check
+        world.streams.remove_volumes = remove_volumes = Mock()
+        world.rounds = Mock(append=lambda _: is_deposed and round_ended.set())
         spec = ProjectSpec("shop", volumes=(VolumeSpec("data", "shop_data"),))
         record = ProjectRecord(spec, is_removing=True, remove_volumes=True)
-        rounds = len(world.rounds)
-        await world.write(Delete(keys.LEADER_KEY), Put(keys.project_key("shop"), encode(record)))
-        while len(world.rounds) == rounds:
-            await asyncio.sleep(0.01)
-        for link in world.links:
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(0.05):
-                    await asked_to_remove(link)
+        await world.write(Put(keys.project_key("shop"), encode(record)))
+        await round_ended.wait()
+        remove_volumes.assert_not_called()
 
 
 @pytest.mark.parametrize(("planning_s", "pause_s"), [(0.5, 0.5), (30.0, PAUSE_MAX_S)])

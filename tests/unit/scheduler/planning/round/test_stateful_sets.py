@@ -121,6 +121,22 @@ def test_members_sharing_a_node_are_not_moved_but_get_a_volume_move_suggestion(f
         check_move(cluster.snapshot, *move, may_stop_member=True)
 
 
+def test_a_move_does_not_stop_a_member_whose_anonymous_data_would_stay_behind():
+    """Such data of another member is no obstacle."""
+    cluster = Cluster(as_services(), paused=(2, 3))
+    cluster.run(5)
+    nodes, key = dict(cluster.observe().nodes), VolumeKey("shop", "d3")
+
+    def check_with_data_of(service):
+        [slot] = [task.slot for task in cluster.tasks() if task.slot.service == service]
+        nodes[node_id(1)] = replace(nodes[node_id(1)], anonymous_data=frozenset({(slot, "/cache")}))
+        return check_move(cluster.snapshot, nodes, key, node_id(2), may_stop_member=True)
+
+    assert check_with_data_of("m2").name == "d3"
+    with pytest.raises(FailedPrecondition, match="shop/m3 has data in an anonymous volume"):
+        check_with_data_of("m3")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_an_update_takes_one_member_at_a_time_and_the_primary_last(seed):
