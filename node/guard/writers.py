@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from dray.node.core.mountinfo import parse_mountinfo
 from dray.node.guard.process import SIGKILL_NUMBER, signal_container
 
 STOPPED_RECORDS_MAX: Final = 1_000
@@ -44,16 +45,18 @@ def find_container_id(cgroups: str, own_cgroups: str) -> str:
 
 def list_mounted_volumes(mountinfo: str) -> set[str]:
     """Return the pool volumes in a /proc/PID/mountinfo, except views of the host's own mounts."""
-    mounts = [fields for line in mountinfo.split("\n") if len(fields := line.split(" ")) > 4]
+    if "/volumes/" not in mountinfo:  # most containers; parsing would delay the signal
+        return set()
+    mounts = parse_mountinfo(mountinfo)
     # A monitoring agent has the host's root, and so sees the volumes at servers' directories.
-    proc_points = {fields[4] for fields in mounts if fields[-3] == "proc"}
-    host_roots = tuple(f"{fields[4]}/" for fields in mounts if f"{fields[4]}/proc" in proc_points)
+    proc_points = {mount.path for mount in mounts if mount.fs_type == "proc"}
+    host_roots = tuple(f"{mount.path}/" for mount in mounts if f"{mount.path}/proc" in proc_points)
     return {
         name
-        for _, _, _, root, point, *_ in mounts
-        if "/volumes/" in root and not point.startswith(host_roots)
-        for name in _VOLUME_ROOT.findall(root)
-        if not point.endswith(f"/volumes/{name}/_data")
+        for mount in mounts
+        if not mount.path.startswith(host_roots)
+        for name in _VOLUME_ROOT.findall(mount.root)
+        if not mount.path.endswith(f"/volumes/{name}/_data")
     }
 
 

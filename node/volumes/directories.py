@@ -7,6 +7,7 @@ import re
 import secrets
 
 from dray.errors import FailedPrecondition, NotFound
+from dray.node.core.mountinfo import parse_mountinfo
 
 
 def resolve_volume_directory(volume: str, mountpoint: str, *, allows_disks: bool = False) -> str:
@@ -121,8 +122,4 @@ def parse_userns_offset(mountpoint: str) -> tuple[int, int]:
 
 def _read_mount_points() -> list[str]:
     with open("/proc/self/mountinfo", "rb") as file:
-        escaped = [line.split(b" ")[4] for line in file]
-    return [
-        os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), path))
-        for path in escaped
-    ]
+        return [mount.path for mount in parse_mountinfo(os.fsdecode(file.read()))]

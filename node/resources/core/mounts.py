@@ -10,10 +10,11 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 from dray.data.catalogue import NETWORK_FILE_SYSTEMS
 from dray.model import NetworkMount
+from dray.node.core.mountinfo import MountPoint, parse_mountinfo
 
 MOUNTS_MAX: Final = 64
 """Mounts that are reported; a network one that lies beyond counts as local, with all below it."""
@@ -23,18 +24,6 @@ _PATH_LENGTH_MAX: Final = 1_024  # characters of a path or an export
 
 # A localhost server is a different one on each host. With Gluster it is the same pool.
 _LOCAL_SERVER_PATTERN: Final = re.compile(r"(//|.*@)?(localhost|127\.[\d.]+|\[?::1\]?)([:/]|$)")
-_OCTAL_ESCAPE_PATTERN: Final = re.compile(r"\\([0-7]{3})")
-
-
-class _Mount(NamedTuple):
-    """A line of /proc/self/mountinfo, whose order of fields it has."""
-
-    mount_id: str
-    parent_id: str
-    root: str
-    path: str
-    fs_type: str
-    source: str
 
 
 @functools.lru_cache(maxsize=1)  # read every few seconds, and rarely another one
@@ -46,10 +35,8 @@ def parse_network_mounts(mountinfo: str) -> tuple[NetworkMount, ...]:
     """
     if not any(f" - {kind} " in mountinfo for kind in NETWORK_FILE_SYSTEMS):
         return ()
-    mounts = {
-        parsed.mount_id: parsed for line in mountinfo.splitlines() if (parsed := _parse_line(line))
-    }
-    children: dict[str, list[_Mount]] = {}
+    mounts = {mount.mount_id: mount for mount in parse_mountinfo(mountinfo)}
+    children: dict[str, list[MountPoint]] = {}
     for mount in mounts.values():
         if mount.parent_id != mount.mount_id:
             children.setdefault(mount.parent_id, []).append(mount)
@@ -78,24 +65,9 @@ def parse_network_mounts(mountinfo: str) -> tuple[NetworkMount, ...]:
     return tuple(reported)
 
 
-def _parse_line(line: str) -> _Mount | None:
-    """Parse a mountinfo line; return None if it is malformed."""
-    place, _, kind = line.partition(" - ")
-    before, after = place.split(" "), kind.split(" ")
-    if len(before) < 5 or len(after) < 2:
-        return None
-    number, parent, _, root, path = before[:5]
-    return _Mount(number, parent, _unescape(root), _unescape(path), after[0], _unescape(after[1]))
-
-
-def _unescape(text: str) -> str:
-    """Return a text without the kernel's escapes of spaces and the like."""
-    return _OCTAL_ESCAPE_PATTERN.sub(lambda match: chr(int(match[1], 8)), text)
-
-
 def _find_visible_mount(
-    path: str, mounts: Mapping[str, _Mount], children: Mapping[str, list[_Mount]]
-) -> _Mount | None:
+    path: str, mounts: Mapping[str, MountPoint], children: Mapping[str, list[MountPoint]]
+) -> MountPoint | None:
     """Return the mount that is visible at a path, by descending from the root."""
     current = next(
         (
@@ -117,7 +89,7 @@ def _find_visible_mount(
     return None
 
 
-def _format_export_id(mount: _Mount) -> str:
+def _format_export_id(mount: MountPoint) -> str:
     """Return the identifier of a mount's shared data; empty if it is local."""
     if mount.fs_type not in NETWORK_FILE_SYSTEMS:
         return ""

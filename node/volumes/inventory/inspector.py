@@ -9,7 +9,6 @@ import posixpath
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 from dray.clock import Clock
@@ -23,7 +22,7 @@ from dray.node.resources.core.mounts import parse_network_mounts
 from dray.node.runtime.core.volumes import LABEL_VOLUME_PROJECT
 from dray.node.runtime.interface import Runtime
 from dray.node.runtime.setups import ContainerSetup
-from dray.node.volumes.capture.mounts import is_within
+from dray.node.volumes.capture.mounts import is_within, read_mountinfo
 from dray.node.volumes.inventory.core import (
     ANY_ENGINE,
     DatabaseUse,
@@ -404,8 +403,7 @@ class DataInspector:
 
 
 def _read_exports() -> dict[str, str]:
-    mountinfo = os.fsdecode(Path("/proc/self/mountinfo").read_bytes())
-    return {mount.path: mount.export for mount in parse_network_mounts(mountinfo)}
+    return {mount.path: mount.export for mount in parse_network_mounts(read_mountinfo())}
 
 
 def _find_export(exports: dict[str, str], path: str) -> str:

@@ -12,7 +12,6 @@ import contextlib
 import io
 import os
 import posixpath
-import re
 import stat
 import tarfile
 import time
@@ -39,6 +38,7 @@ from dray.data.catalogue import (
 from dray.data.databases import asks_for_persistence
 from dray.errors import DeadlineExceeded, DrayError, NotFound, ResourceExhausted, Unavailable
 from dray.model import ContainerSpec
+from dray.node.core.mountinfo import find_root_layers
 from dray.node.runtime.interface import Runtime
 from dray.node.runtime.setups import ContainerSetup
 from dray.views.changed_files import ChangedFiles
@@ -52,9 +52,6 @@ _PATH_LENGTH_MAX: Final = 256  # characters of a reported path
 _WATCHED_PATHS_MAX: Final = 2_000  # of one container; a larger layer is read again in full
 _TIMESTAMP_STEP_NS: Final = 20_000_000  # two changes within one kernel tick get the same time
 _ARCHIVE_HEAD_BYTES: Final = 16_384  # enough for a tar entry's extended headers
-_OVERLAY_ROOT: Final = re.compile(
-    r"^(?:\S+ ){4}/ .* - overlay \S+ \S*?lowerdir=([^,\s]+),upperdir=(/[^,\s]+)", re.MULTILINE
-)
 _TOO_SLOW: Final = f"its files could not be read within {SCAN_TIMEOUT_S:.0f} s"
 # The engine creates these as mount points, and does not list them among the mounts.
 _ENGINE_FILES: Final = frozenset(
@@ -222,12 +219,12 @@ def _read_mounted_layers(setup: ContainerSetup, proc: str) -> tuple[str, ...]:
         cgroups = os.fsdecode(Path(proc, str(setup.pid), "cgroup").read_bytes())
     except OSError:  # it does not run, so the engine is asked
         return ()
-    root = _OVERLAY_ROOT.search(mounts)
-    if root is None or setup.container_id not in cgroups:  # the pid may be another process's now
+    layers = find_root_layers(mounts)
+    if len(layers) < 2 or setup.container_id not in cgroups:  # the pid may be another process's now
         return ()
     # containerd shortens a long list of layers to paths below the directory of its snapshots.
-    snapshots = posixpath.dirname(posixpath.dirname(root[2]))
-    return (root[2], *(posixpath.join(snapshots, lower) for lower in root[1].split(":")))
+    snapshots = posixpath.dirname(posixpath.dirname(layers[0]))
+    return tuple(posixpath.join(snapshots, layer) for layer in layers)
 
 
 @contextlib.contextmanager

@@ -10,7 +10,6 @@ import errno
 import fcntl
 import os
 import posixpath
-import re
 import shutil
 import stat
 import struct
@@ -19,8 +18,9 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from dray.node.core.mountinfo import find_root_layers
 from dray.node.resources.core.mounts import parse_network_mounts
-from dray.node.volumes.capture.mounts import is_within
+from dray.node.volumes.capture.mounts import is_within, read_mountinfo
 from dray.node.volumes.journals.core import JOURNAL_SUFFIXES, Read, Recovery, parse_journal
 from dray.node.volumes.tree import FileTree
 
@@ -64,15 +64,13 @@ def make_reader(file: BinaryIO) -> Read:
 
 def find_layer(pid: int) -> str:
     """Return the directory with the files that a container has written; empty: it is unknown."""
-    for line in Path(f"/proc/{pid}/mountinfo").read_bytes().splitlines():
-        if line.split()[4] == b"/" and (match := re.search(rb",upperdir=(/[^,]+)", line)):
-            return os.fsdecode(match[1])
-    return ""
+    layers = find_root_layers(os.fsdecode(Path(f"/proc/{pid}/mountinfo").read_bytes()))
+    return layers[0] if layers else ""
 
 
 def is_shared(path: str) -> bool:
     """Return whether a real path is on a network file system, where other nodes can write."""
-    mounts = parse_network_mounts(os.fsdecode(Path("/proc/self/mountinfo").read_bytes()))
+    mounts = parse_network_mounts(read_mountinfo())
     exports = [mount.export for mount in mounts if is_within(path, mount.path)]
     return bool(exports and exports[-1])
 
