@@ -191,7 +191,7 @@ def parse_registry_auth_header(header: str, image: str) -> dict[str, bytes]:
     if not header:
         return {}
     try:
-        auth_config = parse_json(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
+        auth_config = parse_json(base64.urlsafe_b64decode(header, padded=False))
         name, password = auth_config.get("username") or "", auth_config.get("password") or ""
     except (ValueError, AttributeError) as error:
         raise InvalidRequest("X-Registry-Auth is not a base64-encoded JSON object") from error

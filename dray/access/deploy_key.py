@@ -51,7 +51,7 @@ class DeployCredential:
             )
         encoded = text.removeprefix(prefix)
         try:
-            raw = base64.b32decode(encoded + "=" * (-len(encoded) % 8))
+            raw = base64.b32decode(encoded, padded=False)
             body = raw[:-_CHECKSUM_BYTES]
             if raw != _append_checksum(prefix, body):
                 raise ValueError("wrong checksum")
@@ -69,7 +69,7 @@ class DeployCredential:
         """One word of letters, digits and hyphens, which CI systems can mask in their logs."""
         prefix = _OIDC_PREFIX if self.needs_oidc else _SECRET_PREFIX
         body = self.token.to_bytes() + ",".join(map(str, self.hosts)).encode()
-        return prefix + base64.b32encode(_append_checksum(prefix, body)).decode().rstrip("=")
+        return prefix + base64.b32encode(_append_checksum(prefix, body), padded=False).decode()
 
     @property
     def audience(self) -> str:

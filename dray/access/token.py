@@ -9,7 +9,6 @@ client that has neither a cluster certificate nor a token.
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import secrets
 from dataclasses import dataclass, field
@@ -71,8 +70,8 @@ class Token:
             raise InvalidRequest("this is not a token", hint="a token begins with DRAY-1-")
         encoded = given.removeprefix(_TEXT_PREFIX)
         try:
-            raw = base64.b32decode(encoded + "=" * (-len(encoded) % 8))
-        except binascii.Error as error:
+            raw = base64.b32decode(encoded, padded=False)
+        except ValueError as error:  # also for characters that are not ASCII
             raise _make_corrupt_token_error() from error
         body, check = raw[:-_CHECKSUM_BYTES], raw[-_CHECKSUM_BYTES:]
         if _checksum(body) != check:
@@ -105,7 +104,7 @@ class Token:
     def text(self) -> str:
         """The form that users copy."""
         body = self.to_bytes()
-        encoded = base64.b32encode(body + _checksum(body)).decode().rstrip("=")
+        encoded = base64.b32encode(body + _checksum(body), padded=False).decode()
         return _TEXT_PREFIX + encoded
 
     def derive_ca(self, now_unix_s: float) -> CertificateAuthority:

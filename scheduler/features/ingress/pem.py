@@ -117,7 +117,7 @@ def jwk_thumbprint(key: PrivateKey) -> str:
 
 
 def _base64url(data: bytes) -> str:
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+    return base64.urlsafe_b64encode(data, padded=False).decode()
 
 
 def parse_certificate_secret(content: bytes, host: str, now_unix_s: float) -> CertificateAndKey:

@@ -67,7 +67,14 @@ def test_a_token_round_trips_and_a_truncated_one_is_refused():
     assert (again.text, again.secret) == (token.text, token.secret)
     assert token.secret.hex() not in repr(token)
     assert len(token.text) < 100
-    for text in ("", "SWMTKN-1-abc", token.text[:-3], token.text.replace("A", "B"), "DRAY-1-8"):
+    for text in (
+        "",
+        "SWMTKN-1-abc",
+        token.text[:-3],
+        token.text.replace("A", "B"),
+        "DRAY-1-8",
+        f"{token.text[:-1]}…",
+    ):
         with pytest.raises(InvalidRequest):
             Token.parse(text)
 
