@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Sequence
 from typing import Final, Protocol
+
+lazy from packaging.version import Version
 
 BUNDLE_BYTES_MAX: Final = 1024**3
 # The way back must be complete before the tasks of a stalled node move, after 20 s.
@@ -40,9 +41,14 @@ def choose_batch[MemberT: _Member](
 
 
 def parse_release(version: str) -> tuple[int, ...]:
-    """Return the numbers that a version begins with: "0.2.0.dev0+abc" is (0, 2, 0)."""
-    match = re.match(r"\d{1,9}(\.\d{1,9}){0,3}", version, re.ASCII)
-    return tuple(map(int, match[0].split("."))) if match else ()
+    """Return the release numbers of a version of dray or etcd; none if it is not a version.
+
+    "0.2.0.dev0+abc" is (0, 2, 0), so builds between two releases are equal.
+    """
+    try:
+        return Version(version.partition("-")[0]).release  # etcd's suffixes are not PEP 440's
+    except ValueError:
+        return ()
 
 
 def format_names(names: Sequence[str]) -> str:

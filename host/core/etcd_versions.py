@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from dray.cluster.upgrade_rules import parse_release
 from dray.errors import FailedPrecondition
 
 # Earlier 3.5 releases may send a joining member a stale member list, which 3.6 runs with.
@@ -20,9 +20,9 @@ def check_etcd_can_join(own_version: str, member_versions: Iterable[str]) -> Non
     Raises:
         FailedPrecondition: It cannot join.
     """
-    own = _parse_version(own_version)
-    oldest = min(filter(None, map(_parse_version, member_versions)), default=None)
-    if own is None or oldest is None or own[:2] == oldest[:2]:
+    own = parse_release(own_version)
+    oldest = min(filter(None, map(parse_release, member_versions)), default=())
+    if not own or not oldest or own[:2] == oldest[:2]:
         return
     is_next = own[:2] == (oldest[0], oldest[1] + 1)
     if is_next and not (3, 5, 0) <= oldest < SOUND_MEMBER_LIST_SINCE:
@@ -47,32 +47,27 @@ def choose_bundled_etcd(bundled: Sequence[str], path_version: str, cluster_versi
     """
     if not bundled:
         return ""
-    if (cluster := _parse_version(cluster_version)) is None:
+    if not (cluster := parse_release(cluster_version)):
         return bundled[-1]
     minor = to_minor_version(cluster_version)
     if minor in bundled:
         return minor
     if minor == to_minor_version(path_version):
         return ""
-    later = (name for name in bundled if tuple(map(int, name.split("."))) > cluster[:2])
+    later = (name for name in bundled if parse_release(name) > cluster[:2])
     return next(later, bundled[-1])
 
 
 def has_sound_member_list(version: str) -> bool:
     """Return whether a release and its tools keep the database's member list correct."""
-    return (_parse_version(version) or ()) >= SOUND_MEMBER_LIST_SINCE
+    return parse_release(version) >= SOUND_MEMBER_LIST_SINCE
 
 
 def find_oldest_version(versions: Iterable[str]) -> str:
     """Return the oldest of etcd's versions; empty if none is known."""
-    return ".".join(map(str, min(filter(None, map(_parse_version, versions)), default=())))
+    return ".".join(map(str, min(filter(None, map(parse_release, versions)), default=())))
 
 
 def to_minor_version(version: str) -> str:
     """Return "3.5" for "3.5.16"; empty if it is not a version."""
-    return ".".join(map(str, (_parse_version(version) or ())[:2]))
-
-
-def _parse_version(text: str) -> tuple[int, int, int] | None:
-    match = re.match(r"(\d+)\.(\d+)\.(\d+)", text)
-    return (int(match[1]), int(match[2]), int(match[3])) if match else None
+    return ".".join(map(str, parse_release(version)[:2]))

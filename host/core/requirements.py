@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.upgrade_rules import parse_release
 from dray.host.core.network_requirements import check_network
 from dray.host.core.preflight import (
     EncryptionNeed,
@@ -60,8 +60,8 @@ def _check_required_programs(facts: HostFacts, plan: SetupPlan) -> Iterator[Pref
     for program in plan.required_programs:
         if program not in facts.programs:
             yield _missing_program_finding(facts, program, f"the program {program} is missing")
-    version = re.match(r"(\d+)\.(\d+)", facts.etcd_version)
-    if version and tuple(map(int, version.groups())) < ETCD_VERSION_MIN:
+    version = parse_release(facts.etcd_version)
+    if version and version < ETCD_VERSION_MIN:
         oldest = ".".join(map(str, ETCD_VERSION_MIN))
         yield PreflightFinding(
             f"etcd {facts.etcd_version} is too old: dray needs {oldest} or later; "
