@@ -65,6 +65,7 @@ _SECONDS_BY_UNIT: Final = {
     "w": Decimal(604_800),
 }
 _NANOSECOND: Final = Decimal("1e-9")
+_AGE_UNITS_S: Final = (("d", 86_400), ("h", 3_600), ("min", 60))
 _LARGE_DURATION_UNITS_NS: Final = (("h", 3_600_000_000_000), ("m", 60_000_000_000))
 
 
@@ -180,6 +181,14 @@ def format_duration(duration_s: float) -> str:
     elif seconds or not parts:
         parts.append(f"{seconds}s")
     return "".join(parts)
+
+
+def format_age(age_s: float) -> str:
+    """Return an age for a message, rounded in the largest unit that it has two of: "90 min"."""
+    for unit, unit_s in _AGE_UNITS_S:
+        if age_s >= 2 * unit_s:
+            return f"{age_s / unit_s:.0f} {unit}"
+    return f"{max(0.0, age_s):.0f} s"
 
 
 def _format_below_second(duration_ns: int) -> str:

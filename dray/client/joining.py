@@ -24,6 +24,7 @@ from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.names import ClusterId
 from dray.tls import Tls
 from dray.utils.polling import poll
+lazy from dray.units import format_age
 
 if TYPE_CHECKING:
     from dray.views import JoinResponse
@@ -66,9 +67,7 @@ class JoinResult:
         if abs(self.clock_ahead_s) <= CLOCK_SKEW_MAX_S:
             return ""
         side = "ahead of" if self.clock_ahead_s > 0 else "behind"
-        return (
-            f"this host's clock is {_format_duration(abs(self.clock_ahead_s))} {side} the cluster's"
-        )
+        return f"this host's clock is {format_age(abs(self.clock_ahead_s))} {side} the cluster's"
 
 
 async def join_with_token(
@@ -173,7 +172,3 @@ async def wait_for_scheduler(address: HostPort, text: str, limit_s: float) -> No
         except DrayError:
             if waited_s >= limit_s:
                 raise
-
-
-def _format_duration(seconds: float) -> str:
-    return f"{seconds / 3600:.0f} h" if seconds >= 5400 else f"{seconds / 60:.0f} min"

@@ -12,11 +12,11 @@ from typing import Final
 from dray.cluster.backup_instances import read_instance_id
 from dray.cluster.backup_jobs import StoredSnapshot
 from dray.cluster.backup_tags import parse_number, parse_tags
+from dray.units import format_size
 
 SHRINK_FACTOR_MAX: Final = 3  # a database's log alone may halve a small volume
 COMPARED_BYTES_MIN: Final = 4_096  # a smaller volume is suspect only when it becomes empty
 REFERENCES_MAX: Final = 3  # more than one, since a backup may have caught a deletion halfway
-_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 _SERIES_TAGS: Final = ("kind", "cluster", "project", "volume")
 
 
@@ -35,17 +35,12 @@ def describe_shrinkage(tags: Mapping[str, str]) -> str:
     size_bytes, expected_bytes = parse_number(tags, "size"), parse_number(tags, "expected")
     if not expected_bytes or not is_suspect(tags):
         return ""
-    size = f"has only {_format_size(size_bytes)}" if size_bytes else "is empty"
+    size = f"has only {format_size(size_bytes)}" if size_bytes else "is empty"
     return (
-        f"the newest backup {size}, but earlier ones had {_format_size(expected_bytes)}; those are "
+        f"the newest backup {size}, but earlier ones had {format_size(expected_bytes)}; those are "
         "kept. Check that the service has its data; if it has really shrunk, run "
         f"`dray volume backup --accept-size {tags.get('project')}/{tags.get('volume')}`"
     )
-
-
-def _format_size(size_bytes: int) -> str:
-    power = min((size_bytes.bit_length() - 1) // 10, len(_UNITS) - 1)
-    return f"{size_bytes / 1024**power:.4g} {_UNITS[power]}"
 
 
 def select_references(

@@ -16,6 +16,7 @@ from dray.model import (
 )
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason
 from dray.scheduler.planning.reconcile import NodeObservation
+from dray.units import format_age
 
 CRASH_LOOP_WARNING = "it keeps crashing"
 CLEAN_EXIT_LOOP_WARNING = (
@@ -23,7 +24,6 @@ CLEAN_EXIT_LOOP_WARNING = (
 )
 
 _CONNECTED_CONDITIONS: Final = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
-_TIME_UNITS: Final = (("d", 86_400), ("h", 3_600), ("min", 60))
 
 
 def stale_reports_reason(name: str, observation: NodeObservation) -> str:
@@ -88,11 +88,4 @@ def describe_disconnected_node(
     text = describe_condition(name, condition)
     if disconnected_for_s is None:
         return text
-    return f"{text} (last seen {_format_age(disconnected_for_s)} ago)"
-
-
-def _format_age(age_s: float) -> str:
-    for unit, unit_s in _TIME_UNITS:
-        if age_s >= unit_s:
-            return f"{int(age_s // unit_s)} {unit}"
-    return f"{int(age_s)} s"
+    return f"{text} (last seen {format_age(disconnected_for_s)} ago)"

@@ -10,6 +10,7 @@ from dray.units import (
     DURATION_S_MAX,
     SIZE_BYTES_MAX,
     UNIT_TEXT_LENGTH_MAX,
+    format_age,
     format_bytes,
     format_cpus,
     format_duration,
@@ -216,3 +217,12 @@ def test_overlong_input_is_refused_by_each_parser_with_a_short_message(parse: ob
     with pytest.raises(InvalidRequest, match=f"the limit is {UNIT_TEXT_LENGTH_MAX}") as caught:
         parse("1" * 10_000_000)
     assert len(caught.value.message) < 200
+
+
+@pytest.mark.parametrize(
+    ("age_s", "text"),
+    [(-3, "0 s"), (119, "119 s"), (120, "2 min"), (5_400, "90 min"), (172_800, "2 d")],
+)
+def test_an_age_is_written_in_the_largest_unit_that_it_has_two_of(age_s, text):
+    """Rounding to one hour or one day would hide up to a third of it."""
+    assert format_age(age_s) == text

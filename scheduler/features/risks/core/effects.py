@@ -22,6 +22,7 @@ from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_da
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.units import format_age
 from dray.views import Risk
 from dray.views.text import join_truncated
 
@@ -207,9 +208,9 @@ def _describe_copies(base: Baseline, loss: Loss, pins: Sequence[VolumePin]) -> s
         status = base.snapshot.backup_statuses.get(_get_key(pin))
         if replicas:
             age_s, holder = min(replicas)
-            left = f"a replica on {base.context.node_name(holder)}, {_format_age(age_s)} old"
+            left = f"a replica on {base.context.node_name(holder)}, {format_age(age_s)} old"
         elif status is not None and (at_s := status.backups.succeeded_unix_s):
-            age = _format_age(base.context.wall_unix_s - at_s)
+            age = format_age(base.context.wall_unix_s - at_s)
             left = f"no replica, and its last backup is {age} old"
             if _is_repository_lost(base, loss, pin, status.url):
                 left = "no replica and no backup that survives: the backup target is lost too"
@@ -227,12 +228,6 @@ def _is_repository_lost(base: Baseline, loss: Loss, pin: VolumePin, url: str) ->
     if not location.path or node_id is None or node_id not in loss.nodes:
         return False
     return not base.context.network_file_systems.export_at_node_path(node_id, location.path)
-
-
-def _format_age(age_s: float) -> str:
-    units = ((86_400, "d"), (3_600, "h"), (60, "min"))
-    unit_s, unit = next((pair for pair in units if age_s >= 2 * pair[0]), (1, "s"))
-    return f"{max(0.0, age_s) / unit_s:.0f} {unit}"
 
 
 def _describe_lost_data(

@@ -231,9 +231,9 @@ def test_a_backup_is_suspect_if_empty_or_below_a_third_of_the_expected_size(
 def test_the_shrinkage_warning_has_both_sizes_and_the_accept_size_command():
     """The sizes are rounded."""
     warning = describe_shrinkage(parse_tags(backup(1, size=1_023, expected=2**50).tags))
-    assert "has only 1023 B, but earlier ones had 1024 TiB" in warning
+    assert "has only 1.0 KiB, but earlier ones had 1.0 PiB" in warning
     assert warning.endswith("`dray volume backup --accept-size shop/data`")
-    assert "is empty, but earlier ones had 1 KiB" in describe_shrinkage(
+    assert "is empty, but earlier ones had 1.0 KiB" in describe_shrinkage(
         {"size": "0", "expected": "1024"}
     )
 
