@@ -69,7 +69,7 @@ def one_return(cluster: Cluster, victim: Host) -> dict[str, Any]:
         cluster.wait(lambda: is_even(cluster), "the nodes are even", deadline_s=LIMIT_S, poll_s=0.1)
         evened_s = time.monotonic() - began_s
         time.sleep(max(8.0, ASKED_S - evened_s))  # the last containers end
-    left = len(cluster.json("rebalance")["actions"])
+    left = len(cluster.json("cluster", "rebalance")["actions"])
     return {"evened_s": round(evened_s, 1), "left": left, "replicas": places(cluster), **found}
 
 
@@ -78,7 +78,7 @@ def run(cluster: Cluster, lab: Lab, returns: int, limit_s: float) -> list[dict[s
     ends_at_s = time.monotonic() + limit_s
     rows: list[dict[str, Any]] = []
     with running(cluster, lab.hosts[:1], lab.hosts):
-        cluster.dray("rebalance", "--automatic", "on")
+        cluster.dray("cluster", "rebalance", "--automatic", "on")
         cluster.up(COMPOSE, "--timeout", "120s", limit_s=130.0)
         time.sleep(12.0)  # the leader has noted the nodes that were there
         while len(rows) < returns and time.monotonic() < ends_at_s:

@@ -202,7 +202,7 @@ def dray_on(lab: Lab, labels: Sequence[str], folder: Path) -> Iterator[Way]:
         for host in lab.hosts:
             way.join(host)
         cluster.wait_ready(len(lab.hosts))
-        cluster.dray("network", "encrypt")  # as `dray init` does by default
+        cluster.dray("cluster", "network", "encrypt")  # as `dray init` does by default
         yield way
 
 

@@ -67,10 +67,10 @@ def measure_speed(cluster: Cluster, repeats: int, seconds: float) -> dict[str, A
     with Place(second, pid).serving():
         for _ in range(repeats):
             plain.append(client.measure(address, seconds))
-            cluster.dray("network", "encrypt")
+            cluster.dray("cluster", "network", "encrypt")
             hand_made.append(client.measure(by_hand, seconds))
             encrypted.append(client.measure(address, seconds))
-            cluster.dray("network", "encrypt", "--off")
+            cluster.dray("cluster", "network", "encrypt", "--off")
     is_kernel = "wireguard" in first.exec(["ip", "-d", "link", "show", "hand"]).stdout
     return {
         "wireguard": "kernel" if is_kernel else "wireguard-go",
@@ -88,7 +88,7 @@ def measure_changes(cluster: Cluster, requests: int) -> dict[str, Any]:
     def change(*words: str) -> None:
         began_s = time.monotonic()
         print(time.strftime("%T"), *words, file=sys.stderr)
-        cluster.dray("network", *words, on=third)
+        cluster.dray("cluster", "network", *words, on=third)
         change_s.append(time.monotonic() - began_s)
 
     hosts = itertools.cycle((first, second))

@@ -90,7 +90,7 @@ def measure_faults(cluster: Machines, routers: list[Router], repeats: int) -> di
         routers[1].restart(ROUTER_AWAY_S)
 
     def keys_rotate() -> None:
-        cluster.dray(cloud, "network", "rotate-key")
+        cluster.dray(cloud, "cluster", "network", "rotate-key")
 
     turns: dict[str, list[dict[str, float]]] = {}
     for _ in range(repeats):

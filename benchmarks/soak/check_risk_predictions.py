@@ -24,7 +24,7 @@ RESTART_S: Final = 45.0  # an election, the expiry of a lease, and a health chec
 
 def fetch_prediction(cluster: Cluster, host: str) -> Prediction:
     """Ask what the loss of a host would do to the shop."""
-    start, arguments = time.time(), ("risks", "-p", "shop", "--format", "json")
+    start, arguments = time.time(), ("cluster", "risks", "-p", "shop", "--format", "json")
     result = cluster.dray(*arguments, interrupt_after_s=RESPONSE_TIMEOUT_S)
     if result.returncode:
         return Prediction(start, time.time(), host, is_known=False)

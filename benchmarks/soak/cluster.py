@@ -194,7 +194,7 @@ class Cluster:
         return result.stdout
 
     def start_daemons(self, host: Host) -> None:
-        """Start `dray run` on a host, as its init system would."""
+        """Start `dray daemon` on a host, as its init system would."""
         if self._is_relayed:
             add_transfer_block(host)
         environment = {
@@ -206,7 +206,7 @@ class Cluster:
         with (host.directory / "dray-run.log").open("ab") as log:
             self._supervisors.append(
                 host.popen(
-                    [*self._choose_program(host), "run"],
+                    [*self._choose_program(host), "daemon"],
                     stdout=log,
                     stderr=log,
                     cwd="/",
@@ -295,7 +295,7 @@ class Cluster:
         host.docker.images.remove(images.APP)
 
     def reap(self) -> None:
-        """Collect the `dray run` processes, after the lab has killed them."""
+        """Collect the `dray daemon` processes, after the lab has killed them."""
         for supervisor in self._supervisors:
             supervisor.wait()
 

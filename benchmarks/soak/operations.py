@@ -671,11 +671,11 @@ class Operator:
         if self._is_encrypted:
             words = action.rng.choices([["rotate-key"], ["encrypt", "--off"]], (4, 1))[0]
         action.fields["detail"] = " ".join(words)
-        command = self._run(action, "network", *words, *WAIT)
+        command = self._run(action, "cluster", "network", *words, *WAIT)
         self._is_encrypted = not command.exit_code and "--off" not in words
 
     def _restart_daemon(self, action: Action) -> None:
-        """Stop daemons as an upgrade does; `dray run` starts them again."""
+        """Stop daemons as an upgrade does; `dray daemon` starts them again."""
         with self._target(action) as host:
             daemons = ["node", "scheduler"] if host in self._cluster.managers else ["node"]
             daemons = daemons[: action.rng.choice([1, 2])]

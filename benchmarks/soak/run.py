@@ -169,7 +169,7 @@ def _running_clients(cluster: Cluster, recorder: Recorder, seed: int) -> Iterato
         command = ["curl", "-fsm5", *flags, f"https://{DOMAIN}/"]
         return not cluster.lab.switch_exec(command, check=False).returncode
 
-    ca_file.write_text(cluster.require("ingress", "authority"))
+    ca_file.write_text(cluster.require("ingress", "root-cert"))
     addresses = {host.name: host.address for host in cluster.hosts}
     wait_for(
         lambda: all(map(is_served, addresses.values())),

@@ -1,7 +1,7 @@
 """Run a job now, or run a command in a new container configured like a service.
 
 SERVICE is read from the Compose file, and its dependencies are started. PROJECT/SERVICE runs the
-deployed service. Without a service name, it is the older spelling of `dray daemon`.
+deployed service.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from typing import Any, Final
 from dray.cli.base.arguments import add_compose_flags, has_compose_meaning
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import UsageError
-from dray.cli.commands import daemon
 from dray.errors import InvalidRequest
 
 EXAMPLES = {
@@ -48,7 +47,6 @@ _SWITCHES: Final = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    daemon.add_arguments(parser)
     add_compose_flags(parser, has_short_project=False)
     parser.add_argument(
         "-p",
@@ -106,14 +104,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace, context: Context) -> int:
-    """Run the job or command and return its exit status; without one, run the daemons."""
+    """Run the job or command and return its exit status."""
     import asyncio
 
     if not args.target:
-        has_list = any(getattr(args, dest) for _, dest, _, _ in _REPEATED_FLAGS)
-        if has_list or args.detach or args.interactive or args.tty or args.env or args.entrypoint:
-            raise UsageError("no service was given", hint="dray run -it SERVICE sh")
-        return daemon.run(args, context)
+        raise UsageError(
+            "no service was given",
+            hint="dray run -it SERVICE sh; `dray daemon` runs this node's daemons",
+        )
     if args.command[:1] == ["--"]:
         del args.command[0]
     from dray.cli.workflows.compose.connection import Connection

@@ -1,4 +1,4 @@
-"""Rewrites aliases, old command names and Compose's flag order into what the parser accepts."""
+"""Rewrites aliases and Compose's flag order into what the parser accepts."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final, NoReturn
 
 from dray.cli.base.exit_status import UsageError
-from dray.cli.parser.tree import NEW_SPELLING_BY_OLD, VERBS
+from dray.cli.parser.tree import VERBS
 
 # Flags that `docker compose` accepts before its verb, and whether each takes a value.
 TAKES_VALUE_BY_MOVED_FLAG: Final = {
@@ -72,8 +72,8 @@ def _move_flags_after_verb(arguments: list[str]) -> list[str]:
     return [*global_flags, *verb, *moved, *rest]
 
 
-def normalize_spelling(arguments: Sequence[str]) -> list[str]:
-    """Replace an old spelling by the new one, and join a verb of two words into one argument."""
+def join_verb_words(arguments: Sequence[str]) -> list[str]:
+    """Join a verb of two words into one argument."""
     words = list(arguments)
     first = _skip_flags(words, 0)
     second = _skip_flags(words, first + 1)
@@ -81,10 +81,6 @@ def normalize_spelling(arguments: Sequence[str]) -> list[str]:
     if pair in VERBS:
         words[first] = pair
         del words[second]
-    elif pair in NEW_SPELLING_BY_OLD:
-        words[first], words[second] = NEW_SPELLING_BY_OLD[pair].split()
-    elif first < len(words):
-        words[first] = NEW_SPELLING_BY_OLD.get(words[first], words[first])
     return words
 
 

@@ -12,7 +12,7 @@ from types import ModuleType
 from typing import Any, Final, NoReturn
 
 from dray.cli.base.exit_status import UsageError
-from dray.cli.parser.aliases import normalize_spelling
+from dray.cli.parser.aliases import join_verb_words
 from dray.cli.parser.tree import (
     PREFIXES,
     SHORT_HELP_GROUPS,
@@ -150,7 +150,7 @@ class _TopLevelParser(_Parser):
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Add a parser for each argument that may be the verb, and parse."""
-        args = normalize_spelling(args)
+        args = join_verb_words(args)
         for word in args:
             if (word in VERBS or word in PREFIXES) and word not in self.actions.choices:
                 self.actions.add_parser(word).verb = word
@@ -203,7 +203,7 @@ def build_parser() -> _Parser:
 
 def list_examples(command: str) -> dict[str, str]:
     """Return the examples of a command such as "up" or "node drain"; for "node", of all actions."""
-    verb, *action = normalize_spelling(command.split())
+    verb, *action = join_verb_words(command.split())
     return {
         line: purpose
         for line, purpose in import_command(verb).EXAMPLES.items()

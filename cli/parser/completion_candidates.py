@@ -32,10 +32,10 @@ def kind_of_next_argument(words: Sequence[str]) -> str:
     Args:
         words: The command line before the word that is completed, without `dray`.
     """
-    from dray.cli.parser.aliases import normalize_spelling
+    from dray.cli.parser.aliases import join_verb_words
     from dray.cli.parser.builder import build_verb_parser
 
-    words = normalize_spelling(words)
+    words = join_verb_words(words)
     if not words or words[0] not in VERBS:
         return ""
     parser: Any = build_verb_parser(words[0])

@@ -1,4 +1,4 @@
-"""Lists the commands and their old spellings, for help, completion, reference and man page."""
+"""Lists the commands, for help, completion, reference and man page."""
 
 from __future__ import annotations
 
@@ -128,25 +128,6 @@ SHORT_HELP_GROUPS: Final = {
     "Access": "login context user deploy-key",
 }
 """The sections of `dray --help`, which must fit on a screen."""
-
-NEW_SPELLING_BY_OLD: Final = {
-    "upgrade": "cluster upgrade",
-    "risks": "cluster risks",
-    "cost": "cluster cost",
-    "rebalance": "cluster rebalance",
-    "failover": "cluster failover-delay",
-    "network": "cluster network",
-    "authority": "cluster ca",
-    "backup": "cluster save-state",
-    "restore": "cluster restore-state",
-    "recover-admin": "cluster recover-admin",
-    "recover-quorum": "cluster recover-quorum",
-    "backup-target save-cluster": "backup-target save-state",
-    "volume backups": "volume list-backups",
-    "volume recover": "volume failover",
-    "ingress authority": "ingress root-cert",
-}
-"""Old spellings work silently. dray uses them where it may be calling an older release."""
 
 
 def list_verbs_after(prefix: str) -> dict[str, str]:

@@ -14,7 +14,6 @@ import pytest
 from dray.cli.base.exit_status import UsageError
 from dray.cli.parser.aliases import expand_aliases
 from dray.cli.parser.builder import build_parser
-from dray.cli.parser.tree import NEW_SPELLING_BY_OLD
 from tests.conventions import tree
 
 PAGES: Final = [
@@ -73,20 +72,6 @@ def test_documented_dray_commands_parse(path: Path) -> None:
     """Commands, actions and flags exist, in code blocks and in prose."""
     mistakes = mistakes_in(path.read_text())
     assert not mistakes, tree.report(mistakes)
-
-
-def test_only_the_command_reference_uses_deprecated_command_names() -> None:
-    """They still parse, but only the command reference lists them."""
-    pattern = re.compile(
-        rf"(?:`|^ *|[$#] )dray ({'|'.join(NEW_SPELLING_BY_OLD)})(?![\w-])", re.MULTILINE
-    )
-    uses = [
-        f"{path.relative_to(tree.TOP)}: dray {spelling}"
-        for path in PAGES
-        if path.name != "commands.md"
-        for spelling in pattern.findall(path.read_text())
-    ]
-    assert not uses, tree.report(uses)
 
 
 @pytest.mark.parametrize(

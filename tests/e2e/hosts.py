@@ -30,7 +30,7 @@ TOKEN: Final = re.compile(r"DRAY-1-[A-Z2-7]+")
 
 
 class Machines:
-    """Hosts on which nothing of dray's is set up but `dray run`, as an init system would run it."""
+    """Hosts on which only `dray daemon` is set up, as an init system would run it."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
@@ -41,7 +41,7 @@ class Machines:
         """Run the daemons that the host has settings for, now and later."""
         setting = ("env", *(f"{name}={value}" for name, value in variables.items()))
         with (self.lab.directory / f"{host.name}.run.log").open("ab") as log:
-            supervisor = host.popen([*setting, *self.program, "run"], stdout=log, stderr=log)
+            supervisor = host.popen([*setting, *self.program, "daemon"], stdout=log, stderr=log)
         self._running.append(supervisor)
         return supervisor
 
@@ -86,7 +86,9 @@ class Machines:
         told = self.dray(first, "init", *flags, XDG_CONFIG_HOME=home)
         if is_encrypted:
             environment = {"HOME": "/run", "XDG_CONFIG_HOME": home}
-            assert asked_of(first, "network", "status", environment=environment)["encrypted"]
+            assert asked_of(first, "cluster", "network", "status", environment=environment)[
+                "encrypted"
+            ]
         worker, manager = TOKEN.findall(told)
         for host in others:
             is_manager = host.index <= managers

@@ -1,7 +1,7 @@
 """A cluster as `dray init` and `dray join` make it: every link of it shows certificates.
 
-The commands make it while `dray run` runs on every host. Then its daemons run by themselves, with
-the settings and certificates that they have got, so that a fault can be done to each of them.
+The commands make it while `dray daemon` runs on every host. Then its daemons run by themselves,
+with the settings and certificates that they have got, so that a fault can be done to each of them.
 """
 
 from __future__ import annotations

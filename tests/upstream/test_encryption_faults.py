@@ -32,13 +32,13 @@ def check_failed_tests(cluster, second, third):
     try:
         cluster.wait(lambda: ":7410" in third.exec(["ss", "-uln"]).stdout, "the ports are taken")
         with pytest.raises(Failed, match="host3: another program uses WireGuard's UDP port"):
-            cluster.dray("network", "encrypt")
+            cluster.dray("cluster", "network", "encrypt")
     finally:
         holder.kill()
         holder.wait(30)
     drop(second, "udp dport 7409-7410 ip length > 1400")
     with pytest.raises(Failed, match=f"packets of 1500 bytes do not reach {second.address}"):
-        cluster.dray("network", "encrypt")
+        cluster.dray("cluster", "network", "encrypt")
     drop(second, "")
 
 
@@ -54,7 +54,7 @@ def test_encryption_changes_survive_node_and_port_faults(lab_factory):
             check_failed_tests(cluster, second, third)
             third.power_off()
             cluster.wait(lambda: cluster.conditions()[third.name] == "down", "the node is down")
-            cluster.dray("network", "encrypt", "--force")
+            cluster.dray("cluster", "network", "encrypt", "--force")
             third.boot()
             cluster.start_node(third)
             cluster.wait(
@@ -72,5 +72,5 @@ def test_encryption_changes_survive_node_and_port_faults(lab_factory):
             drop(second, "udp dport 7409-7410")
             assert not reaches(first, second)
         assert not wire["plain"]
-        cluster.dray("network", "encrypt", "--off", "--force")
+        cluster.dray("cluster", "network", "encrypt", "--off", "--force")
         assert reaches(first, second)

@@ -53,7 +53,7 @@ def test_an_ipv6_only_cluster_survives_losing_a_manager(lab_factory):
             cluster.dray(host, "join", address, "--manager", DRAY_TOKEN=TOKEN.findall(output)[1])
         deploy_from(cluster, first, **admin(cluster))
         wait_until_all_reach_all(lab.hosts)
-        cluster.dray(first, "network", "rotate-key", **admin(cluster))
+        cluster.dray(first, "cluster", "network", "rotate-key", **admin(cluster))
         assert "no problems found" in cluster.dray(second, "node", "doctor", check=False)
         assert cluster.dray(first, "node", "ls", **admin(cluster)).count("manager") == 3
 

@@ -135,12 +135,12 @@ def test_certificate_renewals_interrupt_no_requests_or_streams(
             )
 
         def authority() -> Any:
-            return made.json(person, "authority", "show")
+            return made.json(person, "cluster", "ca", "show")
 
         try:
             wait_renewed(RENEWALS)
 
-            made.dray(person, "authority", "replace")
+            made.dray(person, "cluster", "ca", "replace")
             wait_for(
                 lambda: authority()["authorities"][0]["signing"],
                 "the new authority signs",
@@ -153,7 +153,7 @@ def test_certificate_renewals_interrupt_no_requests_or_streams(
                 deadline_s=LIFE_S,
                 poll_s=1.0,
             )
-            made.dray(person, "authority", "replace", "--finish")
+            made.dray(person, "cluster", "ca", "replace", "--finish")
             wait_for(
                 lambda: not authority()["managers"],
                 "etcd's servers trust the new one alone",

@@ -33,7 +33,7 @@ class Encryption(Story):
     def _check_encrypted(self) -> None:
         self._out.say("traffic between the machines is encrypted")
         self._on_each("sysctl -w net.ipv4.conf.all.rp_filter=1")  # as on RHEL
-        self._outside("dray network status")
+        self._outside("dray cluster network status")
         if self._machines.is_contained:  # this kernel may lack the module
             return
         kinds = self._on_each("ip -br link show type wireguard")
@@ -43,7 +43,7 @@ class Encryption(Story):
 
     def _rotate(self) -> None:
         self._out.say("all machines replace their keys")
-        self._outside("dray network rotate-key --timeout 30m")
+        self._outside("dray cluster network rotate-key --timeout 30m")
         self._on_each("wg show && dray node doctor")
 
     def _try_ways_with_capture(self) -> None:

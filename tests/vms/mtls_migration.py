@@ -186,7 +186,11 @@ class Moves(Story):
         self._out.say("a project is removed by mistake, and comes back from that backup")
         self._outside("dray down -p shop")
         self._on_each("systemctl stop dray-scheduler dray-etcd")
-        self._type(manager, f"dray restore {found[manager].splitlines()[-1]}", is_for_all=True)
+        self._type(
+            manager,
+            f"dray cluster restore-state {found[manager].splitlines()[-1]}",
+            is_for_all=True,
+        )
         self._type(manager, START, is_for_all=True)
         token = tokens(self._type(manager, "dray token --manager", is_for_all=True))[-1]
         for machine in self._machines.all:

@@ -46,7 +46,7 @@ class Cluster:
     """
 
     def __init__(self, made: Machines, logs: Path) -> None:
-        """Wrap hosts that run `dray run`."""
+        """Wrap hosts that run `dray daemon`."""
         self.made, self.lab, self.logs = made, made.lab, logs
         self.config = str(self.lab.directory / "config")
         self.samples: list[set[Running]] = [set()]
@@ -89,7 +89,7 @@ class Cluster:
         systemctl.chmod(0o755)
         for pid in self.lab.cgroups.processes(host.name, "user"):
             with contextlib.suppress(psutil.NoSuchProcess):
-                if (process := psutil.Process(pid)).cmdline() == [*DRAY, "run"]:
+                if (process := psutil.Process(pid)).cmdline() == [*DRAY, "daemon"]:
                     process.terminate()
                     process.wait(COMMAND_TIMEOUT_S)
         if left := [container.name for container in host.containers("dray.service")]:

@@ -42,7 +42,7 @@ def _write_file(lab: Lab, services: dict[str, Any]) -> Path:
 
 
 class Dray:
-    """A cluster under `dray run`, which `dray init` and `dray join` make."""
+    """A cluster under `dray daemon`, which `dray init` and `dray join` make."""
 
     def __init__(self, lab: Lab, stack: ExitStack, *, is_encrypted: bool) -> None:
         self._lab, self._stack, self._is_encrypted = lab, stack, is_encrypted

@@ -207,9 +207,9 @@ class Dray:
         renew_engines(self.hosts)
         managers = self.hosts[:MANAGERS]
         with self.cluster.etcd, e2e.running(self.cluster, managers, self.hosts):
-            if self.cluster.json("network", "status")["encrypted"] != self.is_encrypted:
+            if self.cluster.json("cluster", "network", "status")["encrypted"] != self.is_encrypted:
                 flags = () if self.is_encrypted else ("--off",)
-                self.cluster.dray("network", "encrypt", *flags, limit_s=LIMIT_S)
+                self.cluster.dray("cluster", "network", "encrypt", *flags, limit_s=LIMIT_S)
             yield
 
     def apply(self, compose: str) -> None:

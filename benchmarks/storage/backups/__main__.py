@@ -111,10 +111,10 @@ def measure_round(
 
 def measure_recovery(made: Machines, old: Host, new: Host, target: tuple[str, ...]) -> float:
     """Return the seconds from the first command on a new host until both databases are sound."""
-    made.dray(old, "backup-target", "save-cluster", "offsite")
+    made.dray(old, "backup-target", "save-state", "offsite")
     old.power_off()
     began_s = time.monotonic()
-    made.dray(new, "restore", "--from", *target, "--address", new.address)
+    made.dray(new, "cluster", "restore-state", "--from", *target, "--address", new.address)
     made.dray(new, "init", "--advertise", new.address)
     made.dray(new, "node", "rm", "--force", old.name)
     made.dray(new, "volume", "restore", "bank", "--at", "latest", "--yes")

@@ -88,7 +88,7 @@ class Bank:
     """
 
     def __init__(self, made: Machines) -> None:
-        """Wrap hosts that run `dray run`."""
+        """Wrap hosts that run `dray daemon`."""
         self.made = made
         self.lab = made.lab
         self.violations: list[str] = []

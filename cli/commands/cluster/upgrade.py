@@ -35,13 +35,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="go back to the previous release, or to that of the bundles; etcd stays as it is",
     )
-    parser.add_argument(
-        "--ssh",
-        nargs="?",
-        const="",
-        metavar="USER",
-        help="first upgrade over ssh the nodes that are too old to upgrade themselves",
-    )
     add_ready_timeout_flag(parser)
     add_format_flag(parser)
 
@@ -49,16 +42,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Start an upgrade or a rollback and follow it, or show the latest one."""
     from dray.cli.views.upgrades import UpgradeView
-    from dray.cli.workflows.upgrade.command import fetch_upgrade, run_upgrade
+    from dray.cli.workflows.upgrade.command import run_upgrade
 
-    if args.ssh and (args.ssh.endswith(".tar.zst") or "://" in args.ssh):
-        raise UsageError(
-            f"--ssh takes {args.ssh} for a user", hint="put --ssh after the bundles, or name a user"
-        )
-    if not args.bundles and (args.ssh is not None or (args.ready_timeout and not args.rollback)):
-        raise UsageError("name a bundle first", hint="dray cluster upgrade BUNDLE --ssh root")
+    if args.ready_timeout and not (args.bundles or args.rollback):
+        raise UsageError("name a bundle first", hint="dray cluster upgrade BUNDLE")
     if args.bundles or args.rollback:
         context.call(lambda client: run_upgrade(client, args, context))
     else:
-        context.print_result(UpgradeView(context.call(fetch_upgrade)))
+        context.print_result(UpgradeView(context.call(lambda client: client.get_upgrade())))
     return ExitCode.CONVERGED

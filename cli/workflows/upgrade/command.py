@@ -12,7 +12,6 @@ from typing import Final
 from dray.cli.base.context import Context
 from dray.cli.views.upgrades import describe_progress, format_log_tail
 from dray.cli.workflows.remote.bundles import Bundle, prepare_bundle, resolve_bundles
-from dray.cli.workflows.upgrade.over_ssh import list_old_nodes, upgrade_over_ssh
 from dray.client import Client, Write
 from dray.cluster.upgrade_rules import format_names
 from dray.errors import (
@@ -31,23 +30,6 @@ OUTAGE_TIMEOUT_S: Final = 300.0
 _CHUNK_BYTES: Final = 1024**2
 
 
-async def fetch_upgrade(client: Client) -> GetUpgradeResponse:
-    """Return the latest upgrade.
-
-    Raises:
-        FailedPrecondition: The cluster's release has no upgrades.
-    """
-    try:
-        return await client.get_upgrade()
-    except DrayError as error:
-        if error.code is not ErrorCode.UNIMPLEMENTED:
-            raise
-        raise FailedPrecondition(
-            "this cluster's release cannot upgrade itself yet",
-            hint="dray cluster upgrade BUNDLE --ssh root",
-        ) from error
-
-
 async def run_upgrade(client: Client, args: argparse.Namespace, context: Context) -> None:
     """Carry out `dray cluster upgrade BUNDLE…` or `dray cluster upgrade --rollback`.
 
@@ -56,22 +38,11 @@ async def run_upgrade(client: Client, args: argparse.Namespace, context: Context
     """
     bundles = await asyncio.to_thread(_verify_bundles, await resolve_bundles(context, args.bundles))
     version = bundles[0].manifest.version if bundles else ""
-    if not bundles:
-        await fetch_upgrade(client)
-    elif old := await list_old_nodes(client):
-        if args.ssh is None:
-            raise FailedPrecondition(
-                "these nodes are too old to upgrade themselves: "
-                + format_names([node.name for node in old]),
-                hint=f"add --ssh, or unpack the bundle on each and run `{version}/bin/dray install "
-                "--activate` as root",
-            )
-        await upgrade_over_ssh(client, old, bundles, args, context)
     described = await asyncio.to_thread(lambda: [_describe(bundle) for bundle in bundles])
     options = {"rollback": args.rollback, "timeout_s": args.ready_timeout}
     await client.start_upgrade(version, described, Write(dry_run=True), **options)
     nodes = (await client.get_upgrade()).nodes
-    if args.ssh is None and (same := [n.name for n in nodes if version and n.version == version]):
+    if same := [node.name for node in nodes if version and node.version == version]:
         context.warn(f"dray {version} already runs on {format_names(same)}, and is not replaced")
     for bundle, description in zip(bundles, described, strict=True):
         context.warn(f"uploading {bundle.archive.name} ({description.size_bytes / 10**6:.0f} MB)")

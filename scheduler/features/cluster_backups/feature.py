@@ -56,7 +56,8 @@ def backup_command(config: BackupConfig) -> tuple[str, ...]:
     dray = ("nice", "-n", "19", sys.executable, "-P", "-m", "dray.cli")
     return (
         *dray,
-        "backup",
+        "cluster",
+        "save-state",
         str(config.directory),
         "--keep",
         str(config.keep_count),

@@ -182,13 +182,13 @@ async def test_a_certificate_near_expiry_is_renewed(authority, admin):
 async def test_an_admin_rotates_the_ca(authority, admin):
     """By two commands; the second one renews the access of whoever types it, before."""
     async with administered(authority, admin) as made:
-        assert "signs new certificates from now on" in await admin.does("authority", "replace")
+        assert "signs new certificates from now on" in await admin.does("cluster", "ca", "replace")
         new = await signing(made)
-        shown = json.loads(await admin.does("authority", "show", "--format", "json"))
+        shown = json.loads(await admin.does("cluster", "ca", "show", "--format", "json"))
         assert [each["signing"] for each in shown["authorities"]] == [True, False]
-        assert new in await admin.does("authority", "replace", "--finish")
+        assert new in await admin.does("cluster", "ca", "replace", "--finish")
         await trusted_alone(made)
-        assert (await admin.does("authority", "show")).count("CA ") == 1
+        assert (await admin.does("cluster", "ca", "show")).count("CA ") == 1
 
 
 async def refused(person, address, token):

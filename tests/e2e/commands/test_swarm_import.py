@@ -56,7 +56,7 @@ def test_a_stack_migrates_without_a_failed_request(lab_factory: LabFactory, tmp_
         EtcdCluster(1, tmp_path, hosts=[first]) as etcd,
         cluster_on(lab, etcd, [first], [first, second]) as cluster,
     ):
-        cluster.dray("network", "encrypt")
+        cluster.dray("cluster", "network", "encrypt")
         docker(first, "stack", "deploy", "-c", str(tmp_path / "stack.yml"), "shop")
         cluster.wait(lambda: len(_running(first)) == 3, "the stack runs in the Swarm")
         engine = ("--docker-host", f"unix://{first.docker_socket}")

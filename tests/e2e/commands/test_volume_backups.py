@@ -87,7 +87,7 @@ def check_backups(cluster: Cluster) -> None:
     """A failure is shown everywhere until the schedule has made a backup, and `keep` applies."""
     [task] = cluster.tasks("shop", "db")
     assert "shop//var/lib/shop-log: backup " in cluster.dray("volume", "backup", "shop/data")
-    [first] = cluster.json("volume", "backups", "shop/data")
+    [first] = cluster.json("volume", "list-backups", "shop/data")
     run(cluster, "touch /data/refuse")
     assert "the before hook failed" in fail(cluster, "volume", "backup", "shop/data")
     assert "FAILING" in cluster.dray("volume", "ls")
@@ -97,7 +97,7 @@ def check_backups(cluster: Cluster) -> None:
     cluster.wait(lambda: "FAILING" not in cluster.dray("volume", "ls"), "a scheduled backup")
     deploy(cluster, "never")
     cluster.wait(
-        lambda: first["id"] not in json.dumps(cluster.json("volume", "backups", "shop")),
+        lambda: first["id"] not in json.dumps(cluster.json("volume", "list-backups", "shop")),
         "the first backup has expired",
     )
     cluster.wait(lambda: "is verified" in cluster.dray("volume", "verify", "shop/data"), "verified")

@@ -28,13 +28,13 @@ def test_a_worker_or_new_host_restores_the_cluster_from_a_backup(lab_factory: La
         made.join(worker, token)
         for host in lab.hosts:
             host.outside_path(Path(SECRET[1])).write_text("correct horse\n")
-        made.dray(lost, "backup", BACKUP, *SECRET)
+        made.dray(lost, "cluster", "save-state", BACKUP, *SECRET)
         saved = lost.outside_path(Path(BACKUP)).read_bytes()
         made.end()
 
         for host in (new, worker):
             host.outside_path(Path(BACKUP)).write_bytes(saved)
-            made.dray(host, "restore", BACKUP, "--address", host.address, *SECRET)
+            made.dray(host, "cluster", "restore-state", BACKUP, "--address", host.address, *SECRET)
             made.run(host)
             if host is new:
                 made.dray(host, "init", "--advertise", host.address)

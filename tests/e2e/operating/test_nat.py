@@ -42,11 +42,11 @@ def test_workers_behind_two_nats_connect_directly_or_by_relay(lab_factory):
             if node["paths"]:
                 (container,) = home.containers("dray.project=wire")
                 assert container.exec_run(["ping", "-w20", "-c1", node["address"]]).exit_code == 0
-        refusal = cluster.dray(manager, "network", "encrypt", "--off", check=False)
+        refusal = cluster.dray(manager, "cluster", "network", "encrypt", "--off", check=False)
         assert "require encryption" in refusal
 
         with capture(manager) as wire, traffic(home, office) as counts:
-            cluster.dray(manager, "network", "rotate-key")
+            cluster.dray(manager, "cluster", "network", "rotate-key")
             routers[1].run(
                 "nft 'flush chain ip router out; add rule ip router out oifname wan masquerade'"
             )

@@ -33,12 +33,12 @@ def test_the_other_manager_rejoins_after_a_restore(lab_factory: LabFactory) -> N
         first.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
         made.dray(first, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
         key = "/var/lib/dray/manager/secrets.key"
-        made.dray(first, "backup", "/run/cluster.backup", "--key-file", key)
+        made.dray(first, "cluster", "save-state", "/run/cluster.backup", "--key-file", key)
         made.dray(first, "user", "add", "eve", "--role", "viewer")
         before = {host.name: [each.id for each in host.containers()] for host in lab.hosts}
 
         made.end()
-        made.dray(first, "restore", "/run/cluster.backup")
+        made.dray(first, "cluster", "restore-state", "/run/cluster.backup")
         for host in lab.hosts:
             made.run(host)
         wait_for(lambda: _managers(made, lab) == 1, "the first manager is back", deadline_s=60.0)
@@ -52,7 +52,7 @@ def test_the_other_manager_rejoins_after_a_restore(lab_factory: LabFactory) -> N
         assert "eve" not in made.dray(second, "user", "ls", check=False)
         after = {host.name: [each.id for each in host.containers()] for host in lab.hosts}
         assert after == before
-        assert made.json(first, "network", "status")["encrypted"]
+        assert made.json(first, "cluster", "network", "status")["encrypted"]
         wait_for_tunnels(lab, "web")
 
 

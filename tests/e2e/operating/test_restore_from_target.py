@@ -45,12 +45,12 @@ def test_a_cluster_is_restored_from_its_target_after_losing_all_nodes(
         made.dray(old, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
         made.dray(old, "exec", "shop/db", "sh", "-c", "echo kept >/data/word")
         made.dray(old, "volume", "backup", "shop/data")
-        made.dray(old, "backup-target", "save-cluster", "offsite")
+        made.dray(old, "backup-target", "save-state", "offsite")
         old.power_off()
 
-        made.dray(new, "restore", "--from", *target, "--address", new.address)
+        made.dray(new, "cluster", "restore-state", "--from", *target, "--address", new.address)
         made.dray(new, "init", "--advertise", new.address)
-        assert not made.json(new, "network", "status")["encrypted"]  # as in the backup
+        assert not made.json(new, "cluster", "network", "status")["encrypted"]  # as in the backup
         made.dray(new, "node", "rm", "--force", old.name)
         restore = ("volume", "restore", "shop", "--at", "latest", "--yes")
         assert "shop/data is restored on host2" in made.dray(new, *restore)
@@ -64,7 +64,7 @@ def test_a_cluster_is_restored_from_its_target_after_losing_all_nodes(
         made.dray(new, "exec", "shop/db", "sh", "-c", "echo later >/data/word")
         made.dray(new, "stop", "shop/db", "--timeout", "60s")
         assert "the present data is in backup" in made.dray(new, *restore)
-        *_, replaced = made.json(new, "volume", "backups", "shop/data")
+        *_, replaced = made.json(new, "volume", "list-backups", "shop/data")
         made.dray(
             new, "volume", "restore", "shop/data", "--at", replaced["id"], "--into", "new", "-y"
         )

@@ -83,7 +83,7 @@ def test_init_and_join_form_a_three_node_tls_cluster_that_runs_a_project(
         # The machine is in the cluster already: a token renews its certificate.
         again = made.dray(third, "join", first.address, DRAY_TOKEN=worker)
         assert "new certificate" in again
-        assert "logged in as admin" in made.dray(second, "recover-admin")
+        assert "logged in as admin" in made.dray(second, "cluster", "recover-admin")
         wait_for(
             lambda: f"root on {second.name}" in made.dray(second, "events", "--warnings"),
             "the recovery is audited",
@@ -130,7 +130,7 @@ def _comes_back_from_its_own_backup(made: Machines, manager: Host) -> None:
     made.dray(manager, "down", "-p", "shop")
     made.end()
     # Nobody is there to type a passphrase.
-    made.dray(manager, "restore", str(plan.directory / backup.name))
+    made.dray(manager, "cluster", "restore-state", str(plan.directory / backup.name))
     made.run(manager)
     wait_for(
         lambda: [each["name"] for each in made.json(manager, "ls")] == ["shop"],

@@ -152,7 +152,7 @@ def test_a_replicated_volume_fails_over_with_its_service(lab_factory):
         shop = Shop(made)
         shop.up()
         shop.append("plain")
-        assert "x-dray: {copies: 2} on volume data" in shop.dray("risks")
+        assert "x-dray: {copies: 2} on volume data" in shop.dray("cluster", "risks")
         shop.up("volume_loss: 1m, failover_delay: 0s", "copies: 2, every: 5s")
         first = shop.wait_until_armed()
         shop.wait_for_words("plain")
@@ -169,7 +169,7 @@ def test_a_replicated_volume_fails_over_with_its_service(lab_factory):
         assert not shop.volumes()["data"]["replication"]["is_failover_armed"]
         shop.dray("node", "activate", first.name)
         second = shop.wait_until_armed(other_than=first.name)
-        assert "is not lost" in shop.dray("volume", "recover", "shop/data", "-y", check=False)
+        assert "is not lost" in shop.dray("volume", "failover", "shop/data", "-y", check=False)
 
         [writer] = list_writers(second)
         second.cut()

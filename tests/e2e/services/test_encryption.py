@@ -48,11 +48,11 @@ def test_turning_encryption_on_rotating_keys_and_turning_it_off_fails_no_request
         cluster.wait(lambda: reaches(first, second), "the containers reach each other")
         with traffic(first, second) as counts:
             with capture(first) as before:
-                assert "is encrypted" in cluster.dray("network", "encrypt")
+                assert "is encrypted" in cluster.dray("cluster", "network", "encrypt")
             with capture(first) as after:
-                key = cluster.json("network", "status")["key"]
-                cluster.dray("network", "rotate-key")
-                assert cluster.json("network", "status")["key"] > key
+                key = cluster.json("cluster", "network", "status")["key"]
+                cluster.dray("cluster", "network", "rotate-key")
+                assert cluster.json("cluster", "network", "status")["key"] > key
         assert counts.keys() == {"requests", "long_lived", "datagrams"}, counts
         assert before["plain"]
         assert after["wireguard"]
@@ -61,7 +61,7 @@ def test_turning_encryption_on_rotating_keys_and_turning_it_off_fails_no_request
 
         deploy(cluster, is_encrypted=True)
         with pytest.raises(Failed, match="wire_default"):
-            cluster.dray("network", "encrypt", "--off")
+            cluster.dray("cluster", "network", "encrypt", "--off")
         with capture(first) as during_faults:
             check_faults_send_no_plain_text(cluster, first, second)
         assert not during_faults["plain"]
@@ -70,7 +70,9 @@ def test_turning_encryption_on_rotating_keys_and_turning_it_off_fails_no_request
         for host in lab.hosts:
             cluster.dray("node", "label", host.name, "zone=rack")
         with traffic(first, second) as counts:
-            assert "except inside" in cluster.dray("network", "encrypt", "--except-zone", "rack")
+            assert "except inside" in cluster.dray(
+                "cluster", "network", "encrypt", "--except-zone", "rack"
+            )
             with capture(first) as inside_zone:
                 assert reaches(first, second)
         assert counts.keys() == {"requests", "long_lived", "datagrams"}, counts
@@ -82,7 +84,7 @@ def test_turning_encryption_on_rotating_keys_and_turning_it_off_fails_no_request
         )
         cluster.wait(lambda: reaches(first, second), "the containers reach each other")
         with traffic(first, second) as counts:
-            assert "not encrypted" in cluster.dray("network", "encrypt", "--off")
+            assert "not encrypted" in cluster.dray("cluster", "network", "encrypt", "--off")
         assert counts.keys() == {"requests", "long_lived", "datagrams"}, counts
         assert not is_merging_segments(first)
         left = "ip link; ip rule; nft list tables; ls /var/lib/dray/node/network"

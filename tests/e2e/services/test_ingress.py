@@ -69,7 +69,7 @@ def test_every_node_routes_host_names_with_one_shared_acme_certificate(
             lambda: all(each["ends"] for each in cluster.json("ingress", "status")["routes"]),
             "all names have a certificate",
         )
-        own.write_text(cluster.dray("ingress", "authority"))
+        own.write_text(cluster.dray("ingress", "root-cert"))
         asked = {
             ("shop.example.com", "/", public): "web-",
             ("shop.example.com", "/cgi-bin/who", public): "api-1 ",

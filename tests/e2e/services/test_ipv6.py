@@ -105,11 +105,11 @@ def test_published_ports_answer_on_ipv6(cluster):
         finally:
             cluster.start_node(second)
         try:
-            assert cluster.dray("network", "ipv6", "off") == "IPv6 is off\n"
+            assert cluster.dray("cluster", "network", "ipv6", "off") == "IPv6 is off\n"
             wait_for_page(REFUSED, *outside, 8080)
             assert fetch(first, second.address, 8080) == "web-1"
         finally:
-            cluster.dray("network", "ipv6", "on")
+            cluster.dray("cluster", "network", "ipv6", "on")
         wait_for_page("web-1", *outside, 8080)
 
 

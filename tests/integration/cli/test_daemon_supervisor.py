@@ -46,7 +46,7 @@ while True:
 
 
 class Machine:
-    """A machine with an etcd that does nothing, on which `dray run` runs."""
+    """A machine with an etcd that does nothing, on which `dray daemon` runs."""
 
     def __init__(self, root: Path) -> None:
         self.layout = HostLayout(root)
@@ -66,11 +66,11 @@ class Machine:
 
     @contextlib.asynccontextmanager
     async def run(self) -> AsyncIterator[asyncio.subprocess.Process]:
-        """Run `dray run` until the block ends, and wait for its clean end."""
+        """Run `dray daemon` until the block ends, and wait for its clean end."""
         environment = os.environ | {"PATH": f"{self.layout.root}/bin:{os.environ['PATH']}"}
         with await asyncio.to_thread(self.said.open, "ab") as said:
             process = await asyncio.create_subprocess_exec(
-                *DRAY, "run", "--root", str(self.layout.root), stdout=said, stderr=said,
+                *DRAY, "daemon", "--root", str(self.layout.root), stdout=said, stderr=said,
                 env=environment,
             )  # fmt: skip
         try:
@@ -131,7 +131,7 @@ async def test_the_control_socket_is_open_before_the_first_message(machine: Mach
 
 
 async def test_a_daemon_starts_after_the_data_directory_was_removed(machine: Machine) -> None:
-    """`dray join` after `dray leave`, which removes the logs too, under the same `dray run`."""
+    """`dray join` after `dray leave`, which removes the logs too, under the same `dray daemon`."""
     async with machine.run():
         await lines(machine.said, 1)
         await asyncio.to_thread(shutil.rmtree, machine.layout.data_directory)
@@ -189,7 +189,7 @@ async def test_the_supervisor_survives_requests_for_daemons_it_does_not_know(
 async def test_without_a_supervisor_the_failure_message_suggests_dray_daemon(
     machine: Machine,
 ) -> None:
-    """A machine can be set up before somebody starts `dray run`; an error then names it."""
+    """A machine can be set up before somebody starts `dray daemon`; an error then names it."""
     services = machine.services
     assert not await services.is_supervisor_running()
     for act in (services.start, services.restart, services.stop):
@@ -198,10 +198,7 @@ async def test_without_a_supervisor_the_failure_message_suggests_dray_daemon(
 
 
 async def test_a_second_supervisor_is_refused(machine: Machine) -> None:
-    """A second one would start everything twice; systemd counts as one.
-
-    The first one is started by the older spelling, `dray run`.
-    """
+    """A second one would start everything twice; systemd counts as one."""
     command = (*DRAY, "daemon", "--root", str(machine.layout.root))
     async with machine.run():
         await lines(machine.said, 1)

@@ -34,7 +34,7 @@ QUESTIONS: Final = {
     "files": (
         "find /etc /var/lib /run -path /var/lib/docker -prune -o -path /var/lib/containerd -prune"
         " -o -path /var/lib/etcd -prune -o -path /run/docker -prune -o -path /run/containerd -prune"
-        # Of `dray run`, which somebody else has started, and of this test's questions.
+        # Of `dray daemon`, which somebody else has started, and of this test's questions.
         " -o ! -name dray-run.lock ! -name 'dray-ask-*.sock'"
         " ! -path /run/wireguard -print",  # wireguard-go's directory; its sockets must be gone
         "",
@@ -156,7 +156,7 @@ def test_managers_can_leave_but_the_last_needs_force(
     with contextlib.ExitStack() as held:
         for host in lab.hosts:
             with (tmp_path / f"{host.name}.log").open("wb") as log:
-                running = host.popen([*DRAY, "run"], stdout=log, stderr=log)
+                running = host.popen([*DRAY, "daemon"], stdout=log, stderr=log)
             held.callback(running.wait, 60)
             held.callback(running.send_signal, signal.SIGTERM)
         status, said = dray(first, "init", "--advertise", first.address)

@@ -65,7 +65,7 @@ class StoreMachine:
         self.layout.etcd_settings_file.write_text(text.replace(shared, ""))
 
     def start(self, *, as_daemon: bool = False) -> None:
-        """Start etcd; as a daemon it first does what `dray run` and systemd have it do."""
+        """Start etcd; as a daemon it first does what `dray daemon` and systemd have it do."""
         settings = self.layout.etcd_settings_file
         begin = (sys.executable, "-m", "dray.cli.machine.store.start", str(settings))
         with self.log.open("ab") as log:

@@ -206,22 +206,22 @@ def test_the_cli_saves_and_restores_cluster_state(
     monkeypatch.setattr("dray.host.layout.HostLayout", lambda: manager.layout)
     monkeypatch.setattr("dray.host.store.backup.LOOPBACK", manager.address)
     flags = ["--passphrase-file", str(secret)]
-    assert main(["backup", str(folder), "--keep", "1", *flags]) == 0
+    assert main(["cluster", "save-state", str(folder), "--keep", "1", *flags]) == 0
     assert "dray-20200101T000000Z.backup: removed" in capsys.readouterr().out
     (file,) = folder.iterdir()
 
-    assert main(["restore", str(file), *flags]) == 1
+    assert main(["cluster", "restore-state", str(file), *flags]) == 1
     assert "etcd is running on this host" in capsys.readouterr().err
     manager.kill()
     settings = manager.layout.etcd_settings_file
-    assert main(["restore", str(file), *flags]) == 0
+    assert main(["cluster", "restore-state", str(file), *flags]) == 0
     said = capsys.readouterr()
     assert said.out.startswith("the cluster is restored as it was at 20")
     assert "manager.before-restore" in said.err
     assert "are valid again" in said.err
     assert f"https://{manager.address}:7405" in settings.read_text()
     settings.unlink()
-    assert main(["restore", str(file), *flags]) == 2
+    assert main(["cluster", "restore-state", str(file), *flags]) == 2
     assert "give its IP with --address" in capsys.readouterr().err
 
 

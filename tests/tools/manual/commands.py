@@ -16,7 +16,7 @@ from dray.cli.parser.builder import (
     import_command,
     list_examples,
 )
-from dray.cli.parser.tree import NEW_SPELLING_BY_OLD, VERB_HELP_GROUPS
+from dray.cli.parser.tree import VERB_HELP_GROUPS
 from tests.tools.manual.markdown import table
 
 # Global flags: the page's introduction covers them.
@@ -62,9 +62,6 @@ def all_commands() -> str:
     for title, verbs in VERB_HELP_GROUPS.items():
         parts.append(f"## {title} commands\n")
         parts += [_section(verb, shared) for verb in verbs]
-    spellings = [(f"`dray {old}`", f"`dray {new}`") for old, new in NEW_SPELLING_BY_OLD.items()]
-    parts += ["## Old spellings\n", "These keep working, with the same output and exit status.\n"]
-    parts.append(table(("old", "new"), spellings))
     return "\n".join(parts)
 
 

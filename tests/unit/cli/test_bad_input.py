@@ -60,7 +60,7 @@ COMMANDS: Final = (
     (("token", "--ttl", "soon"), ExitCode.USAGE),
     (("token",), ExitCode.REFUSED),
     (("user", "add", "eve"), ExitCode.USAGE),
-    (("authority", "replace", "--force"), ExitCode.USAGE),
+    (("cluster", "ca", "replace", "--force"), ExitCode.USAGE),
     (("user", "set", "eve"), ExitCode.USAGE),
     (("context", "use", "nowhere"), ExitCode.USAGE),
     (("exec", "--index", "-1", "shop/web", "ls"), ExitCode.USAGE),

@@ -7,7 +7,7 @@ import shlex
 import pytest
 
 from dray.cli.app import main
-from dray.cli.parser.aliases import normalize_spelling
+from dray.cli.parser.aliases import join_verb_words
 from dray.cli.parser.builder import build_parser, build_verb_parser, list_examples
 from dray.cli.parser.tree import VERB_HELP_GROUPS, VERBS
 
@@ -43,7 +43,7 @@ def test_every_command_and_action_has_examples() -> None:
 @pytest.mark.parametrize("command", EXAMPLES)
 def test_every_usage_example_parses(command: str) -> None:
     """The real parser accepts each example, as the command that it is listed under."""
-    verb, *action = normalize_spelling(command.split())
+    verb, *action = join_verb_words(command.split())
     for line in EXAMPLES[command]:
         parsed, unknown = build_parser().parse_known_args(dray_arguments(line))
         assert (parsed.verb, unknown) == (verb, []), line

@@ -388,7 +388,7 @@ def test_opening_a_backup_without_its_key_fails_and_names_the_key_id(tmp_path, m
     assert list(keys.values()) == [KEYS[8], KEYS[7]]
     file = tmp_path / "b"
     file.write_bytes(seal(b"\0\0\0\2{}", secret=keys))
-    asked = ["restore", str(file), "--address", ADDRESS]
+    asked = ["cluster", "restore-state", str(file), "--address", ADDRESS]
     for flags in ([], ["--key-file", str(other)]):
         assert main([*asked, *flags]) == 1
         assert (

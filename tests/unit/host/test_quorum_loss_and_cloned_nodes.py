@@ -53,7 +53,7 @@ def test_dray_status_fails_and_shows_no_leader_when_etcd_has_no_quorum(
 def test_recover_quorum_is_refused_without_yes_or_on_a_non_manager(monkeypatch, capsys, tmp_path):
     """A script must say --yes."""
     monkeypatch.setattr("sys.stdin", io.StringIO())
-    assert main(["recover-quorum"], {}) == ExitCode.USAGE
+    assert main(["cluster", "recover-quorum"], {}) == ExitCode.USAGE
     assert "--yes" in capsys.readouterr().err
     layout = HostLayout(tmp_path)
     steps = HostReaddresser(layout, ForegroundServiceManager(layout), pytest.fail, pytest.fail)

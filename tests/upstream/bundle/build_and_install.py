@@ -83,7 +83,9 @@ class Cluster:
         """Run `dray daemon` by its old name, which the earlier package knows too."""
         log_file = self.lab.directory / f"{host.name}.run.log"
         with log_file.open("ab") as log:
-            daemon = self.daemons[host.name] = host.popen(["dray", "run"], stdout=log, stderr=log)
+            daemon = self.daemons[host.name] = host.popen(
+                ["dray", "daemon"], stdout=log, stderr=log
+            )
         socket = host.outside_path("/run/dray-run.sock")
         wait_for(
             lambda: socket.exists() or daemon.poll() is not None,

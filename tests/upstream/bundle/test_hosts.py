@@ -80,12 +80,12 @@ def check_request_and_backups(cluster: Cluster, tmp_path: Path) -> None:
         return len(names - {""}) == len(cluster.lab.hosts)
 
     wait_for(have_all_answered, "each container has answered", deadline_s=120)
-    cluster.dray("backup", "/run/cluster.backup", "--key-file", KEY)
+    cluster.dray("cluster", "save-state", "/run/cluster.backup", "--key-file", KEY)
     (tmp_path / "passphrase").write_text("correct horse battery\n")
     target = ("shared", str(tmp_path / "repository"), "--no-cluster-backup")
     cluster.dray("backup-target", "add", *target, "--passphrase-file", str(tmp_path / "passphrase"))
     cluster.dray("volume", "backup", "shop/data")
-    assert len(cluster.json("volume", "backups", "shop/data")) == 1
+    assert len(cluster.json("volume", "list-backups", "shop/data")) == 1
 
 
 def test_the_bundle_runs_on_debian_12_13_and_sid(
@@ -123,15 +123,15 @@ def test_etcd_keeps_its_version_through_join_quorum_recovery_and_restore(
         first.exec(["test", "-x", "/opt/dray/current/etcd/3.6/etcd"])
         cluster.join(second, token)
         cluster.wait_for_etcd("3.5", "3.5")
-        cluster.dray("backup", "/run/cluster.backup", "--key-file", KEY)
+        cluster.dray("cluster", "save-state", "/run/cluster.backup", "--key-file", KEY)
 
         cluster.stop_daemon(second)
-        cluster.dray("recover-quorum", "--yes")
+        cluster.dray("cluster", "recover-quorum", "--yes")
         cluster.wait_for_etcd("3.5")
 
         cluster.stop_daemon(first)
         first.exec(["rm", "/var/lib/dray/manager/etcd-version"])  # as on a new host
-        cluster.dray("restore", "/run/cluster.backup")
+        cluster.dray("cluster", "restore-state", "/run/cluster.backup")
         cluster.start_daemon(first)
         cluster.wait_for_etcd("3.5")
 

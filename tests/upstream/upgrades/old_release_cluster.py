@@ -154,7 +154,7 @@ class World:
 
     def read_versions(self) -> dict[str, str]:
         """Return the versions of the connected nodes by name."""
-        nodes = json.loads(self.dray("upgrade --format json"))["nodes"]
+        nodes = json.loads(self.dray("cluster upgrade --format json"))["nodes"]
         return {node["name"]: node["version"] for node in nodes if node["state"] != "absent"}
 
     def list_containers(self, count: int) -> list[str]:

@@ -67,10 +67,10 @@ def test_backups_of_adopted_volumes_start_after_the_upgrade(
             cluster.wait_ready(2)
             cluster.up(_BLOG, *replicated_volume_projects.WAIT)
             assert "orders" in cluster.dray("exec", "blog/db", "ls", "/data")
-            assert not cluster.json("volume", "backups", "shop/data")
+            assert not cluster.json("volume", "list-backups", "shop/data")
             cluster.start_node(second)
             cluster.wait(
-                lambda: bool(cluster.json("volume", "backups", "shop/data")),
+                lambda: bool(cluster.json("volume", "list-backups", "shop/data")),
                 "a scheduled backup",
                 deadline_s=150.0,
                 poll_s=5.0,

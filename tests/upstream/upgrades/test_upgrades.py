@@ -118,30 +118,20 @@ def list_etcd_versions(world):
     return {member["version"] for member in json.loads(world.dray("status --format json"))["etcd"]}
 
 
-def test_an_upgrade_without_ssh_fails_and_names_nodes_too_old_to_self_upgrade(world, bundle):
-    """Without --ssh nothing changes."""
-    assert "too old to upgrade themselves: n11" in world.dray(f"upgrade {bundle}", 1)
-
-
-@pytest.mark.parametrize(
-    ("module", "code"), [("node/server", CRASH), ("node/server", SLEEP)], ids=["crash", "sleep"]
-)
-def test_a_broken_release_over_ssh_rolls_back_to_the_pre_bundle_version(
-    world, bundle, module, code
-):
-    """Leases are not extended yet, so the way back has 7 s."""
-    broken = derive_bundle(bundle, f"0.1.1+{len(code)}", module, code)
-    with world.undisturbed(LOADED):
-        output = world.dray(f"upgrade {broken} --ssh root", 1)
-    assert "on purpose" in output
-    assert "so it went back" in output
-
-
-def test_a_pre_bundle_cluster_upgrades_dray_and_etcd_over_ssh(world, bundle):
+def test_a_pre_bundle_cluster_is_upgraded_while_its_daemons_are_stopped(world, bundle):
     """Then etcd goes from Debian's 3.5.16 through the latest 3.5 to 3.6."""
     manifest = read_manifest(bundle)
-    with world.undisturbed(LOADED):
-        output = world.dray(f"upgrade {bundle} --ssh root")
+    units = {
+        number: "dray-node" + " dray-scheduler" * (number <= MANAGERS)
+        for number in range(1, LOADED + 1)
+    }
+    for number, names in units.items():
+        world.on(number, f"systemctl stop {names}")
+    for number, names in units.items():
+        install_by_hand(world, number, bundle, "--activate --force")
+        world.on(number, f"systemctl start {names}")
+    wait_for(lambda: len(world.read_versions()) == LOADED, "all nodes are back", deadline_s=180)
+    output = world.dray(f"cluster upgrade {bundle}")
     assert {*world.read_versions().values()} == {manifest.version}
     assert output.index(manifest.etcd_versions[0]) < output.index(manifest.etcd_versions[1])
     assert list_etcd_versions(world) == {manifest.etcd_versions[-1]}
@@ -163,20 +153,20 @@ def test_a_broken_release_stops_the_upgrade_and_all_nodes_keep_the_old_version(
     """The command shows the failed release's log, and all nodes run what they ran."""
     broken, before = derive_bundle(bundle, version, module, code), world.read_versions()
     with world.undisturbed(LOADED):
-        output = world.dray(f"upgrade {broken}", 1)
+        output = world.dray(f"cluster upgrade {broken}", 1)
         wait_for(lambda: world.read_versions() == before, "the old release runs")
     assert reason in output
     assert "on purpose" in output
     assert "has stopped" in world.dray("status")
 
 
-def test_upgrade_and_rollback_without_ssh(world, bundle):
+def test_upgrade_and_rollback(world, bundle):
     """The broken releases are pruned, and the previous one is kept."""
     good, before = derive_bundle(bundle, "0.3.0"), world.read_versions()
     with world.undisturbed(LOADED):
-        world.dray(f"upgrade {good}")
+        world.dray(f"cluster upgrade {good}")
         assert {*world.read_versions().values()} == {"0.3.0"}
-        assert "etcd keeps its version" in world.dray("upgrade --rollback")
+        assert "etcd keeps its version" in world.dray("cluster upgrade --rollback")
     assert world.read_versions() == before
     assert "0.2." not in world.on(1, "ls /opt/dray")
     assert "upgrade to 0.3.0 finished" in world.dray("events")
@@ -209,14 +199,19 @@ def test_a_power_cut_during_catch_up_rolls_a_node_back_and_a_retry_works(world):
     before = world.read_versions()[worker.name]
     worker.power_off()
     good = DIRECTORY / "dray-0.3.0-linux-amd64.tar.zst"
-    assert f"catch up when they return: {worker.name}" in world.dray(f"upgrade {good}")
+    assert f"catch up when they return: {worker.name}" in world.dray(f"cluster upgrade {good}")
     worker.boot()
     wait_for(
         lambda: world.read_versions().get(worker.name) == "0.3.0", "it is on trial", deadline_s=180
     )
     worker.power_off()
     worker.boot()
-    wait_for(lambda: "interrupted" in world.dray("upgrade"), "it reports", deadline_s=90, poll_s=3)
+    wait_for(
+        lambda: "interrupted" in world.dray("cluster upgrade"),
+        "it reports",
+        deadline_s=90,
+        poll_s=3,
+    )
     assert world.read_versions()[worker.name] == before
-    world.dray(f"upgrade {good}")
+    world.dray(f"cluster upgrade {good}")
     assert {*world.read_versions().values()} == {"0.3.0"}

@@ -54,7 +54,7 @@ def test_replicas_backups_and_a_stuck_revert_survive_the_upgrade(
             cluster.wait_ready(2)
             _check_replication(cluster, "old-source")
             assert "host2 runs an earlier release" in cluster.dray("status")
-            [old_backup] = cluster.json("volume", "backups", "bank/data")
+            [old_backup] = cluster.json("volume", "list-backups", "bank/data")
             cluster.dray("volume", "backup", "bank/data")
             _check_image_copy(cluster, tmp_path / "built")
             cluster.start_node(second)
@@ -104,7 +104,7 @@ def _check_image_copy(cluster: MixedCluster, directory: Path) -> None:
 def _check_backups(cluster: MixedCluster, backup: dict[str, str]) -> None:
     """The earlier release's backup is restored, and another is made beside it."""
     cluster.dray("volume", "backup", "bank/data")
-    assert len(cluster.json("volume", "backups", "bank/data")) == 3
+    assert len(cluster.json("volume", "list-backups", "bank/data")) == 3
     cluster.dray("volume", "restore", "bank/data", "--at", backup["id"], "--into", "copy", "--yes")
     assert _read_words(cluster, "copy/data:/word") == ["old"]
 

@@ -78,17 +78,22 @@ class ClusterStateBackups:
         return self._operations.describe_saved(reports[-1].saved, target)
 
 
+def build_save_command(path: Path) -> tuple[str, ...]:
+    """Return the command line that saves the state; it reads the passphrase from its input."""
+    dray = ("nice", "-n", "19", sys.executable, "-P", "-m", "dray.cli")
+    return (*dray, "cluster", "save-state", str(path), "--passphrase-file", "/dev/stdin")
+
+
 @contextlib.asynccontextmanager
 async def _write_backup_file(directory: Path, passphrase: str) -> AsyncIterator[Path]:
     path = directory / FILE_NAME
-    command = ("nice", "-n", "19", sys.executable, "-P", "-m", "dray.cli", "backup", str(path))
     try:
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)  # after a crash
         try:
             await asyncio.to_thread(directory.mkdir, 0o700)
         except OSError as error:
             raise FailedPrecondition(f"cannot create {directory}: {error.strerror}") from error
-        argv = (*command, "--passphrase-file", "/dev/stdin")
+        argv = build_save_command(path)
         if problem := await run_and_get_error(argv, BACKUP_TIMEOUT_S, passphrase.encode()):
             raise FailedPrecondition(problem)
         yield path

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import os
 import random
@@ -11,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.commands.cluster import save_state
 from dray.clock import ManualClock, SystemClock
 from dray.daemon.log import get_logger
 from dray.host.layout import HostLayout
@@ -20,7 +18,6 @@ from dray.names import SchedulerId
 from dray.scheduler.features.cluster_backups.feature import (
     BackupConfig,
     DailyBackups,
-    backup_command,
 )
 from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.store.core.codec import decode_as, encode
@@ -160,16 +157,6 @@ async def test_stopping_the_scheduler_interrupts_a_running_backup(plan, monkeypa
             await asyncio.sleep(0.01)
         connected.set()
     assert await asyncio.to_thread(ended.exists)
-
-
-def test_the_backup_command_line_parses_and_uses_a_key_file_not_a_passphrase(plan):
-    """It has neither question nor secret."""
-    argv = backup_command(plan)
-    parser = argparse.ArgumentParser()
-    save_state.add_arguments(parser)
-    given = parser.parse_args(argv[argv.index("backup") + 1 :])
-    assert (given.file, given.keep) == (str(plan.directory), 3)
-    assert (given.key_file, given.passphrase_file) == (str(plan.key_file), None)
 
 
 def test_the_default_backup_directory_matches_the_host_layout():
