@@ -33,6 +33,7 @@ from dray.model import (
     TaskPorts,
 )
 from dray.names import ClusterId, NodeId, TaskId
+from dray.node import older_data
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.identity import Identity, NodeConfig
 from dray.node.agent.core.port_check import NO_CHECK, PortCheck, PortStatus
@@ -121,7 +122,8 @@ def unpack_config(data: bytes) -> NodeConfig:
     Raises:
         FailedPrecondition: The data is malformed, or of a newer version.
     """
-    with _decode_versioned_json(data, "the node's configuration") as fields:
+    with _decode_versioned_json(data, "the node's configuration") as stored:
+        fields = older_data.complete_config(stored)
         return NodeConfig(
             _unpack_value(fields["cluster"], ClusterRecord),
             _unpack_value(fields["record"], NodeRecord),
@@ -129,7 +131,7 @@ def unpack_config(data: bytes) -> NodeConfig:
             tuple(HostPort(str(host), int(port)) for host, port in fields["gossip_seeds"]),
             tuple(HostPort(str(host), int(port)) for host, port in fields["schedulers"]),
             tuple(NodeId(str(node_id)) for node_id in fields["removed_nodes"]),
-            tuple(_unpack_value(peer, MeshPeer) for peer in fields.get("mesh_peers", ())),
+            tuple(_unpack_value(peer, MeshPeer) for peer in fields["mesh_peers"]),
         )
 
 
@@ -150,16 +152,17 @@ def unpack_network(data: bytes) -> NetworkConfig:
     Raises:
         FailedPrecondition: The data is malformed, or of a newer version.
     """
-    with _decode_versioned_json(data, "the network's configuration") as fields:
+    with _decode_versioned_json(data, "the network's configuration") as stored:
+        fields = older_data.complete_network(stored)
         del fields["format"]
         for owner in (fields, *fields["peers"]):
-            owner["public_keys"] = tuple(map(tuple, owner.get("public_keys", ())))
+            owner["public_keys"] = tuple(map(tuple, owner["public_keys"]))
         if "encryption" in fields:
             fields["encryption"] = _unpack_value(fields["encryption"], NetworkEncryption)
         for peer in fields["peers"]:
-            peer["hosts"] = tuple(peer.get("hosts", ()))
+            peer["hosts"] = tuple(peer["hosts"])
         peers = tuple(NetworkPeer(**peer) for peer in fields.pop("peers"))
-        closed_ports = tuple(int(port) for port in fields.pop("closed_ports", ()))
+        closed_ports = tuple(int(port) for port in fields.pop("closed_ports"))
         return NetworkConfig(**fields, peers=peers, closed_ports=closed_ports)
 
 
@@ -209,7 +212,7 @@ def unpack_tasks(data: bytes) -> StoredTasks:
     """
     with _decode_versioned_json(data, "the node's tasks") as fields:
         return StoredTasks(
-            tuple(_task_from_fields(task_fields) for task_fields in fields["states"]),
+            tuple(_task_from_fields(older_data.complete_task(task)) for task in fields["states"]),
             tuple(TaskId(str(task_id)) for task_id in fields["orphans"]),
             str(fields["boot_id"]),
         )
@@ -263,14 +266,14 @@ def _port_check_to_fields(check: PortCheck) -> dict[str, Any]:
 def _port_check_from_fields(fields: Mapping[str, Any]) -> PortCheck:
     report = None if fields["report"] is None else _unpack_value(fields["report"], TaskPorts)
     status = PortStatus[fields["status"]]
-    has_served, has_stood_by = bool(fields["has_served"]), bool(fields.get("has_stood_by"))
+    has_served, has_stood_by = bool(fields["has_served"]), bool(fields["has_stood_by"])
     return PortCheck(status, str(fields["reason"]), report, has_served, has_stood_by)
 
 
 def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
     project, service, number = fields["slot"]
-    cause, number_offset = fields["stop_cause"], int(fields.get("number_offset") or 0)
-    previous_unix_s, latest_unix_s = map(float, fields.get("log_starts_unix_s") or (0, 0))
+    cause, number_offset = fields["stop_cause"], int(fields["number_offset"])
+    previous_unix_s, latest_unix_s = map(float, fields["log_starts_unix_s"])
     base = TaskState(
         TaskId(str(fields["task_id"])),
         SlotKey(str(project), str(service), int(number)),
@@ -280,19 +283,19 @@ def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
         health=Health[fields["health"]],
         ends_unix_s=tuple(float(at) for at in fields["ends_unix_s"]),
         deadline_at_s=0.0 if fields["is_timed"] else None,
-        remark=str(fields.get("remark") or ""),  # this and the next are missing in older files
-        restarts_total=int(fields.get("restarts_total") or 0),
-        oom_kills_total=int(fields.get("oom_kills_total") or 0),
-        short_runs_s=tuple(float(ran_s) for ran_s in fields.get("short_runs_s") or ()),
-        service_revision=int(fields.get("service_revision") or 0),
-        interruption=str(fields.get("interruption") or ""),
+        remark=str(fields["remark"]),
+        restarts_total=int(fields["restarts_total"]),
+        oom_kills_total=int(fields["oom_kills_total"]),
+        short_runs_s=tuple(float(ran_s) for ran_s in fields["short_runs_s"]),
+        service_revision=int(fields["service_revision"]),
+        interruption=str(fields["interruption"]),
         ports=_port_check_from_fields(fields["ports"]) if "ports" in fields else NO_CHECK,
         number_offset=number_offset,
-        earlier_start_unix_s=float(fields.get("earlier_start_unix_s") or 0),
+        earlier_start_unix_s=float(fields["earlier_start_unix_s"]),
         log_starts_unix_s=(previous_unix_s, latest_unix_s),
-        has_run_well=bool(fields.get("has_run_well")),
-        is_kept=bool(fields.get("is_kept")),
-        is_stopped_by_user=bool(fields.get("is_stopped_by_user")),
+        has_run_well=bool(fields["has_run_well"]),
+        is_kept=bool(fields["is_kept"]),
+        is_stopped_by_user=bool(fields["is_stopped_by_user"]),
     )
     return replace(base, **{name: fields[name] for name in _JSON_NATIVE_FIELDS})
 
@@ -312,7 +315,7 @@ def _decode_versioned_json(data: bytes, what: str) -> Iterator[dict[str, Any]]:
         fields = json.loads(data)
     except ValueError as error:
         raise _make_corruption_error(what, error) from error
-    if not isinstance(fields, dict) or fields.get("format") != FORMAT_VERSION:
+    if not isinstance(fields, dict) or fields["format"] != FORMAT_VERSION:
         raise FailedPrecondition(
             f"{what} on the disk does not have format {FORMAT_VERSION}",
             hint="run the version of dray that wrote it, or a later one",

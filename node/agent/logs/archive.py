@@ -16,13 +16,13 @@ from pathlib import Path
 from typing import Final
 
 from dray.clock import Clock
-from dray.convert.node_messages import log_lines_from_bytes
 from dray.daemon.log import Logger
 from dray.daemon.log_search import LinePattern
 from dray.errors import DrayError, FailedPrecondition
 from dray.machine.disk_space import free_bytes_min
-from dray.model import ServiceKey, SlotKey
-from dray.names import TaskId, is_id
+from dray.model import ServiceKey
+from dray.names import TaskId
+from dray.node import older_data
 from dray.node.agent.logs.blocks import Block, append_block, list_blocks, read_next_lines
 from dray.node.agent.logs.core import (
     ArchivedLog,
@@ -31,7 +31,7 @@ from dray.node.agent.logs.core import (
     parse_file_name,
     select_expired,
 )
-from dray.node.runtime.interface import LogChunk, LogQuery, LogStream
+from dray.node.runtime.interface import LogChunk, LogQuery
 from dray.node.system.files import make_directory, read_file
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.utils.atomic_files import write_file
@@ -67,7 +67,7 @@ class LogArchive:
         """Set the directory; it is created with the first file."""
         self.retention = retention
         self._directory = data_directory / "logs"
-        self._legacy_directory = data_directory / "outputs"
+        self._data_directory = data_directory
         self._clock = clock
         self._log = log
         self._logs: dict[tuple[TaskId, int], ArchivedLog] = {}
@@ -194,8 +194,8 @@ class LogArchive:
                 (self._directory / log.file_name).unlink()
 
     async def _import_job_outputs(self) -> None:
-        """Move the job logs of earlier releases, `PROJECT~SERVICE~SLOT~ATTEMPT~TASK`, here."""
-        for path in await asyncio.to_thread(lambda: list(self._legacy_directory.glob("*~*"))):
+        """Move the job logs from before the archive into it."""
+        for path in await asyncio.to_thread(older_data.list_job_outputs, self._data_directory):
             try:
                 await self.add(*await asyncio.to_thread(self._convert_job_output, path))
                 await asyncio.to_thread(path.unlink)
@@ -203,24 +203,17 @@ class LogArchive:
                 self._log.warning("job output not archived", path=str(path), error=str(error))
 
     def _convert_job_output(self, path: Path) -> tuple[ArchivedLog, Path]:
-        project, service, slot, attempt, task_id = path.name.split("~")
-        chunks = [
-            LogChunk(LogStream[line.stream.name], line.unix_ns, line.line, line.is_partial)
-            for line in log_lines_from_bytes(read_file(path) or b"")
-            if line.stream is not None
-        ]
-        if not chunks or not is_id(task_id):
-            raise ValueError("it is incomplete")
+        output = older_data.read_job_output(path)
         log = ArchivedLog(
-            SlotKey(project, service, int(slot)),
-            int(attempt),
-            TaskId(task_id),
+            output.slot,
+            output.attempt,
+            output.task_id,
             is_job=True,
-            started_unix_ns=chunks[0].unix_ns,
-            ended_unix_ns=chunks[-1].unix_ns,
-            removed_unix_s=path.stat().st_mtime,
+            started_unix_ns=output.chunks[0].unix_ns,
+            ended_unix_ns=output.chunks[-1].unix_ns,
+            removed_unix_s=output.removed_unix_s,
         )
-        append_block(draft := self.create_draft(), chunks)
+        append_block(draft := self.create_draft(), output.chunks)
         return log, draft
 
     # ---- reading ---------------------------------------------------------------------------------

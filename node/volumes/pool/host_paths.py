@@ -22,6 +22,7 @@ from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import VolumeSpec
+from dray.node import older_data
 from dray.node.runtime.core.volumes import find_in_place_directory
 from dray.node.runtime.interface import Runtime
 from dray.node.volumes.capture import list_directory_users
@@ -343,7 +344,8 @@ class HostPaths:
 
     async def _import_legacy(self, record: HostPathRecord) -> None:
         """Record a path that an earlier release has adopted; it did not store the path itself."""
-        if not (left_unix_s := await _call(host_records.read_legacy_unix_s, self._root, record)):
+        file = host_records.locate_record(self._root, record)
+        if not (left_unix_s := await _call(older_data.read_marker_unix_s, file)):
             return
         volume = await self._runtime.find_volume(record.volume)
         if record.is_file and not await self._is_linked_data_file(record):
@@ -391,7 +393,9 @@ class HostPaths:
         async with self._locks.setdefault("", asyncio.Lock()):
             if self._legacy_volumes is None:
                 self._records = await _call(host_records.read_records, self._root, self._log)
-                self._legacy_volumes = await _call(host_records.list_legacy_volumes, self._root)
+                self._legacy_volumes = await _call(
+                    older_data.list_marked_in_place_volumes, self._root
+                )
 
     @contextlib.asynccontextmanager
     async def _lock(self, name: str) -> AsyncIterator[HostPathRecord | None]:

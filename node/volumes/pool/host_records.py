@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import json
 import posixpath
@@ -13,11 +12,10 @@ from typing import Final
 from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.names import check_project_name
+from dray.node import older_data
 from dray.utils.atomic_files import write_file
 
 DIRECTORIES_DIRECTORY: Final = "directories"  # in the data directory
-# Earlier releases stored only the volume's name, in a file whose name has a hash of the path.
-_LEGACY_SUFFIXES: Final = (".in-place", ".left")
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,31 +72,20 @@ def read_records(root: Path, log: Logger) -> dict[str, HostPathRecord]:
 
 def write_record(root: Path, record: HostPathRecord) -> None:
     """Store a record durably."""
-    path = _locate(root, record, ".json")
+    path = locate_record(root, record)
     for directory in (root, path.parent.parent, path.parent):
         directory.mkdir(0o700, parents=True, exist_ok=True)
     write_file(path, json.dumps(asdict(record)).encode())
 
 
 def remove_record(root: Path, record: HostPathRecord) -> None:
-    """Remove a record, and what an earlier release has stored about its path."""
-    for suffix in (*_LEGACY_SUFFIXES, ".json"):
-        _locate(root, record, suffix).unlink(missing_ok=True)
+    """Remove a record."""
+    path = locate_record(root, record)
+    older_data.remove_markers(path)
+    path.unlink(missing_ok=True)
 
 
-def list_legacy_volumes(root: Path) -> set[str]:
-    """Return the in-place volumes that an earlier release has created."""
-    return {path.read_text(errors="replace") for path in root.glob("*/adopted/*.in-place")}
-
-
-def read_legacy_unix_s(root: Path, record: HostPathRecord) -> float:
-    """Return when an earlier release last knew that a path was the data; 0: it never was."""
-    for suffix in _LEGACY_SUFFIXES:
-        with contextlib.suppress(FileNotFoundError):
-            return _locate(root, record, suffix).stat().st_mtime
-    return 0.0
-
-
-def _locate(root: Path, record: HostPathRecord, suffix: str) -> Path:
+def locate_record(root: Path, record: HostPathRecord) -> Path:
+    """Return the file of a record."""
     name = hashlib.sha256(f"{record.volume} {record.path}".encode()).hexdigest()
-    return root / check_project_name(record.project) / "adopted" / f"{name}{suffix}"
+    return root / check_project_name(record.project) / "adopted" / f"{name}.json"

@@ -123,7 +123,7 @@ def test_dns_answers_follow_the_canary_share() -> None:
 
 
 def test_gossip_encodes_shares_only_when_present() -> None:
-    """Only while there are any: older releases cannot read them."""
+    """A service without any needs no bytes for them."""
     service = ServiceKey("shop", "web")
     endpoints = [each.endpoint for each in (*old(2), *new(2, 0))]
     endpoints.sort(key=lambda each: (each.slot.slot, each.task_id))
