@@ -1,8 +1,8 @@
 """Implements the hooks of the OS packages: `python -m dray.cli.machine.packaged VERB`.
 
 `install` copies the package's bundle to /opt/dray and switches to it; `remove` undoes that as far
-as nothing needs it. `complete` adds what a node that an older release set up lacks. All are
-idempotent. Releases that no package installed are never removed here.
+as nothing needs it. `complete` adds what a node that an older release set up lacks; the node daemon
+runs it at its start. All are idempotent. Releases that no package installed are never removed here.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Final
 
 from dray.bundle.archive import read_manifest
 from dray.bundle.running import find_running_bundle
+from dray.cluster.docker_sockets import QUESTIONS
 from dray.errors import DrayError
 from dray.host import releases
 from dray.host.installation import is_node, restart_daemons, switch_release
@@ -67,8 +68,8 @@ def remove_package(layout: HostLayout) -> None:
 
 
 async def start_missing_docker_api(layout: HostLayout) -> None:
-    """Start the Docker API service on a host that was set up without it."""
-    if await asyncio.to_thread(layout.node_settings_file.exists):
+    """Start the Docker API service on a host that was set up without it; a disabled one stays."""
+    if await asyncio.to_thread(_lacks_docker_api, layout):
         try:
             services = await asyncio.to_thread(detect_service_manager, layout)
             await services.start("docker-api")
@@ -86,7 +87,6 @@ def main(arguments: Sequence[str]) -> None:
             case ["remove"]:
                 remove_package(layout)
             case ["complete"]:
-                # The earlier release carries out an upgrade, so it has kept the units as they were.
                 asyncio.run(detect_service_manager(layout).update_definitions())
                 asyncio.run(start_missing_docker_api(layout))
             case ["restart"]:
@@ -95,6 +95,14 @@ def main(arguments: Sequence[str]) -> None:
                 sys.exit("dray: expected install (in a bundle), remove, complete or restart")
     except (DrayError, OSError) as error:
         sys.exit(f"dray: {error}")
+
+
+def _lacks_docker_api(layout: HostLayout) -> bool:
+    """Return whether a node's unit for the sockets is missing, or is from before the second one."""
+    unit = layout.root / "etc/systemd/system/dray-docker-api.socket"
+    if not layout.node_settings_file.exists() or unit.is_symlink():  # a masked unit is a link
+        return False
+    return not unit.exists() or QUESTIONS not in unit.read_text("utf-8", "replace")
 
 
 def _link_legacy_programs(layout: HostLayout) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import sys
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -100,8 +99,7 @@ class SystemdServiceManager:
             raise FailedPrecondition(
                 f"{self._unit_directory / _service_unit_name(name)} was not written by dray and "
                 "is kept, so this node does not serve the Docker API of its cluster",
-                hint=f"rename yours, and run `{sys.executable} -P -m dray.cli.machine.packaged "
-                "complete`",
+                hint="rename yours, and run `systemctl restart dray-node`",
             )
         await asyncio.to_thread(self._install_units, self._daemons_by_name[name])
         first, *_ = self._list_unit_names(name)

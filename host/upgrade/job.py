@@ -16,7 +16,7 @@ from dray.clock import SystemClock
 from dray.cluster.upgrades import UpgradeOrder, UpgradeStep
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest
 from dray.host import releases
-from dray.host.installation import switch_release
+from dray.host.installation import restart_daemons, switch_release
 from dray.host.layout import HostLayout
 from dray.host.supervision.services import detect_service_manager
 from dray.host.upgrade.etcd import LocalEtcd, upgrade_etcd
@@ -47,9 +47,17 @@ def main(arguments: Sequence[str]) -> None:
 async def switch_node(layout: HostLayout, version: str, timeout_s: float) -> None:
     """Test an installed release and switch this node to it; the switch outlives the caller.
 
+    Stopped daemons stay stopped, and get no trial: it needs a leader, which may be stopped too.
+
     Raises:
         DrayError: It has failed, and the node runs what it ran before.
     """
+    trials = await asyncio.to_thread(detect_trials, layout)
+    names = await asyncio.to_thread(list_daemon_names, layout)
+    if all([await trials.is_stopped(name) for name in names]):
+        await switch_release(layout, version)
+        await restart_daemons(layout)  # the Docker API, which its socket starts
+        return
     await check_release(layout, version)
     job, upgrade_id = UpgradeJob(layout.root), _LOCAL_ID_PREFIX + secrets.token_hex(8)
     order = UpgradeOrder(upgrade_id, UpgradeStep.SWITCH, version, timeout_s=timeout_s)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,6 +29,7 @@ from dray.host.supervision.services import (
     run_command,
 )
 from dray.host.upgrade.core import TrialJudge, TrialSample
+from dray.node.system.files import lock_directory
 from dray.utils.atomic_files import write_file
 
 POLL_INTERVAL_S: Final = 0.1
@@ -118,6 +120,9 @@ class Trials(Protocol):
     async def check(self, name: str) -> None:
         """Raise FailedPrecondition unless the daemon can be started on trial."""
 
+    async def is_stopped(self, name: str) -> bool:
+        """Return whether a daemon was stopped; one that keeps crashing was not."""
+
     async def start(self, name: str, python: Path) -> int:
         """Restart a daemon with another Python; return its process id, or 0 if it has exited."""
 
@@ -140,6 +145,14 @@ class SystemdTrials:
     async def check(self, name: str) -> None:
         """Refuse a unit whose command dray did not write."""
         await asyncio.to_thread(self._render, name, Path("/"))
+
+    async def is_stopped(self, name: str) -> bool:
+        """Return whether a unit is stopped. As `check`, refuse one that dray did not write."""
+        await self.check(name)
+        _, state = await self._call(
+            "systemctl", "show", "--property=ActiveState", "--value", f"dray-{name}.service"
+        )
+        return state in ("inactive", "failed")
 
     async def start(self, name: str, python: Path) -> int:
         """Restart a unit with another Python; return its process id, or 0 if it has exited."""
@@ -198,6 +211,7 @@ class SupervisorTrials:
         """Use the host's control socket and logs."""
         self._socket = control_socket_path(layout)
         self._log_directory = layout.log_directory
+        self._node_data_directory = layout.node_data_directory
 
     async def check(self, name: str) -> None:
         """Refuse unless a `dray daemon` runs that knows trials."""
@@ -206,6 +220,12 @@ class SupervisorTrials:
                 "neither systemd nor a supported `dray daemon` runs this host's daemons",
                 hint=_BY_HAND,
             )
+
+    async def is_stopped(self, name: str) -> bool:
+        """Return whether neither `dray daemon` runs, nor a node that something else has started."""
+        if await send_control_request(self._socket, "") is not None:
+            return False
+        return not await asyncio.to_thread(_is_directory_in_use, self._node_data_directory)
 
     async def start(self, name: str, python: Path) -> int:
         """Restart a daemon with another Python; return its process id, or 0 if it has exited."""
@@ -220,6 +240,16 @@ class SupervisorTrials:
         return "\n".join(
             await asyncio.to_thread(read_log_tail, self._log_directory / f"{name}.log")
         )
+
+
+def _is_directory_in_use(directory: Path) -> bool:
+    """Return whether a node daemon holds the lock of its data directory."""
+    try:
+        if directory.is_dir():
+            os.close(lock_directory(directory))
+    except FailedPrecondition:
+        return True
+    return False
 
 
 def detect_trials(layout: HostLayout) -> Trials:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -21,13 +22,18 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest
 from dray.images import is_digest
 from dray.machine.upgrade_job import UpgradeJob
+from dray.node import older_data
 from dray.node.daemon.node import Feature, Node
 from dray.node.session.relays import Relay
 from dray.node.system.signals import ChangeSignal, wait_at_most
+from dray.utils.processes import run_process
+from dray.utils.programs import STDOUT
 from dray.views import UpgradeBundle
 
 POLL_INTERVAL_S: Final = 0.2  # while a job runs
 IDLE_POLL_INTERVAL_S: Final = 60.0
+COMPLETION_TIMEOUT_S: Final = 60.0
+_COMPLETION_COMMAND: Final = (sys.executable, "-P", "-m", "dray.cli.machine.packaged", "complete")
 
 
 class NodeUpgrader:
@@ -108,6 +114,7 @@ class NodeUpgrader:
         if self._is_host_daemon:
             await asyncio.to_thread(self._job.discard_interrupted_staging)
             self._ended_before_start = await asyncio.to_thread(self._job.find_ended_order)
+            await self._complete_units()
         while True:
             self._has_order.clear()
             order, self._order = self._order, None
@@ -126,6 +133,20 @@ class NodeUpgrader:
                 if self._is_host_daemon:  # what a stopped upgrade has left
                     await asyncio.to_thread(self._bundles.prune, (), (), self._clock.unix_s())
                 await wait_at_most(self._has_order.wait(), IDLE_POLL_INTERVAL_S)
+
+    async def _complete_units(self) -> None:
+        """Add what the host's systemd units lack. No hook does that after an upgrade with pip."""
+        with log_failure(self._log, "systemd units not completed", OSError, DrayError):
+            if not await asyncio.to_thread(older_data.has_incomplete_units, self._job.root):
+                return
+            if (await self._poll()).is_running:  # a trial must change nothing durable
+                return
+            result = await run_process(
+                _COMPLETION_COMMAND, timeout_s=COMPLETION_TIMEOUT_S, stderr=STDOUT
+            )
+            if result.status:
+                raise FailedPrecondition(result.text.strip())
+            self._log.info("systemd units completed", output=result.text.strip())
 
     async def _poll(self) -> UpgradeReport:
         if not self._is_host_daemon:

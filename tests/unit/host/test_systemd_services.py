@@ -80,7 +80,7 @@ async def test_the_slice_protects_memory_for_as_long_as_the_node_is_installed(tm
 
 
 def test_completing_an_upgrade_updates_the_units_of_an_earlier_build(tmp_path, monkeypatch) -> None:
-    """That build has carried out the upgrade, and knows no memory protection."""
+    """That build knows no memory protection."""
     layout = HostLayout(tmp_path)
     services = SystemdServiceManager(layout, Calls().call)
     monkeypatch.setattr(packaged, "HostLayout", lambda: layout)
@@ -147,6 +147,31 @@ async def test_a_user_written_unit_is_kept(
     await start_missing_docker_api(layout)  # an upgrade, which goes on
     assert "rename yours" in capsys.readouterr().err
     assert await asyncio.to_thread(file.read_text) == text
+
+
+@pytest.mark.parametrize("unit", ["missing", "one socket", "current", "masked"])
+async def test_only_a_missing_or_outdated_docker_api_is_installed(tmp_path, monkeypatch, unit):
+    """The administrator may have disabled, edited or masked the current unit."""
+    layout, calls = HostLayout(tmp_path), Calls()
+    services = SystemdServiceManager(layout, calls.call)
+    monkeypatch.setattr(packaged, "detect_service_manager", lambda _: services)
+    await services.start("docker-api")
+    calls.made.clear()
+
+    def prepare():
+        layout.settings_directory.mkdir(parents=True)
+        layout.node_settings_file.touch()
+        file = tmp_path / "etc/systemd/system/dray-docker-api.socket"
+        if unit != "current":
+            file.unlink()
+        if unit == "one socket":
+            file.write_text("[Socket]\nListenStream=/run/dray/docker.sock\n")
+        if unit == "masked":
+            file.symlink_to("/dev/null")
+
+    await asyncio.to_thread(prepare)
+    await start_missing_docker_api(layout)
+    assert ("enable dray-docker-api.socket" in calls.made) == (unit in ("missing", "one socket"))
 
 
 async def test_stopping_a_missing_unit_succeeds(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import shutil
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -17,6 +18,7 @@ from dray.errors import InvalidRequest, NotFound, ResourceExhausted
 from dray.host.layout import HostLayout
 from dray.host.upgrade import staging
 from dray.machine.upgrade_job import UpgradeJob
+from dray.node.features.upgrades import feature
 from dray.node.features.upgrades.feature import NodeUpgrader
 from tests.support.image_archives import stream
 
@@ -55,6 +57,23 @@ def test_only_a_restart_of_the_daemon_after_its_switch_is_reported(job):
     assert read_report_at_rest(job).has_restarted
     shutil.rmtree(job.run_directory)
     assert not read_report_at_rest(job).has_restarted
+
+
+@pytest.mark.parametrize(
+    "outcome", [Mock(status=0, text=""), Mock(status=1, text="no"), TimeoutError()]
+)
+def test_incomplete_units_are_completed_at_a_start_that_is_no_trial(job, monkeypatch, outcome):
+    """The daemon goes on whatever the outcome."""
+    monkeypatch.setattr(feature, "run_process", run := AsyncMock(side_effect=[outcome]))
+    read_report_at_rest(job)
+    (job.root / "run/systemd/system").mkdir(parents=True)
+    (job.root / "etc/systemd/system").mkdir(parents=True)
+    (job.root / "etc/systemd/system/dray-node.service").touch()
+    job.start(SWITCH)
+    read_report_at_rest(job)
+    run.assert_not_called()
+    read_report_at_rest(job)
+    assert run.call_args.args[0][-2:] == ("dray.cli.machine.packaged", "complete")
 
 
 @pytest.mark.parametrize("step", [UpgradeStep.STAGE, UpgradeStep.SWITCH])
