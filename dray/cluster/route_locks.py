@@ -1,11 +1,12 @@
 """Keeps closed routes closed, across the revisions of a service and the releases of dray.
 
-An earlier release drops `allow` and `forward_auth`. Hiding the route would not help: the route
-above it would serve its path. But every release knows `users`, so a closed route is sent and stored
-with a lock: accounts with a colon in their names, which basic authentication cannot send.
+A closed route is sent and stored with a lock: accounts with a colon in their names, which basic
+authentication cannot send. A client that knows neither `allow` nor `forward_auth` drops them when
+it writes a route back, but keeps the lock. The route then refuses everybody until it is deployed
+again. Earlier schedulers have stored such routes.
 
-If an earlier release writes the route back, the lock stays and the restriction is gone. The route
-then refuses everybody until it is deployed again.
+The stored digests of git syncs cover the encoded routes. Without the lock they would change, and
+an unchanged service would count as drifted.
 """
 
 from __future__ import annotations

@@ -311,7 +311,7 @@ class _Codec:
 
 
 class _RouteCodec(_Codec):
-    """Converts an `IngressRoute`, which is locked wherever an earlier release may read it."""
+    """Converts an `IngressRoute`, with a lock if it is closed; see `route_locks`."""
 
     __slots__ = ()
 

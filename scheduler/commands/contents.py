@@ -9,11 +9,12 @@ from dray.model import ContentKind, ContentRef, ProjectSpec, ServiceKey, StoreRe
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.core.rules.contents import StoredContents
 from dray.scheduler.state.core.lookup import services_of
-from dray.scheduler.state.core.revision_files import build_store_key
 from dray.scheduler.state.environment import SchedulerEnvironment
+from dray.scheduler.store.core import legacy
 from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.keys import KeyKind, content_key, prefix_of
+from dray.scheduler.store.core.keys import content_key
 from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
+from dray.scheduler.store.core.revisions import build_store_key
 from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Put, Store, Txn
@@ -51,21 +52,13 @@ class ProjectContentStore:
     async def read_legacy_values(
         self, project: str, known: StoredContents
     ) -> dict[str, list[bytes]]:
-        """Return the earlier values that the store still has of secrets without a history, by key.
-
-        Schedulers up to 70e288b2 recorded no history, but a replaced value stays in the store until
-        its project's next write.
-        """
-        prefix, values = prefix_of(KeyKind.CONTENT, project), dict[str, list[bytes]]()
-        contents = self._environment.mirror.snapshot.contents
-        for key, ref in [item for item in contents.items() if item[0].startswith(prefix)]:
-            current = known.get((ref.kind, ref.key)) if ref.kind is ContentKind.SECRET else None
-            if current is None or current.history or current.ref.digest == ref.digest:
-                continue
+        """Return the earlier values that the store has of secrets without a history, by key."""
+        snapshot, values = self._environment.mirror.snapshot, dict[str, list[bytes]]()
+        for key, current in legacy.list_unrecorded_secret_values(snapshot, project, known):
             other = await self._read_and_decrypt(key)
             # A newer one is from an apply that was refused, and may be retried.
             if other is not None and other.created_unix_s < current.created_unix_s:
-                values.setdefault(ref.key, []).append(other.content)
+                values.setdefault(current.ref.key, []).append(other.content)
         return values
 
     async def read_credentials(self, project: str, registry: str) -> bytes:

@@ -32,6 +32,7 @@ _FILES = {
     "assignment.json": stored.unpack_assignment,
     "tasks.json": stored.unpack_tasks,
 }
+_RETIRED_FIELDS = (".replication.is_held",)  # it repeated `operation.is_holding`
 
 
 def read(kept: Mapping[str, Any]) -> dict[str, Any]:
@@ -101,6 +102,8 @@ def changed(then: Any, now: Any, at: str) -> Iterator[str]:
     """Yield what is read otherwise now than then; what is new beside it does not count."""
     if isinstance(then, dict) and isinstance(now, dict):
         for name, value in then.items():
+            if f"{at}.{name}".endswith(_RETIRED_FIELDS):
+                continue
             yield from changed(value, now.get(name, "nothing"), f"{at}.{name}")
     elif isinstance(then, list) and isinstance(now, list) and len(then) == len(now):
         for number, (one, other) in enumerate(zip(then, now, strict=True)):

@@ -36,9 +36,9 @@ from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches, verdict_batches
-from dray.scheduler.state.core.revision_files import build_store_key
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.records import ContentRecord
+from dray.scheduler.store.core.revisions import build_store_key
 from dray.views import ChangeKind
 from tests.contract.client.rig import cluster, with_nodes
 from tests.support.builders import EPOCH, CountingIds, a_key, a_service, an_info, node_id

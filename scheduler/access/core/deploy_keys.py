@@ -79,6 +79,6 @@ def select_needed_cross_signatures(snapshot: Snapshot, chain: Sequence[bytes]) -
 
 
 def _has_user(snapshot: Snapshot, record: DeployKeyRecord) -> bool:
-    # An older scheduler removes a user without the keys. A new user of that name must not get them.
+    # Stored keys may have outlived their user. A new user of that name must not get them.
     user = snapshot.users.get(record.key.user)
     return user is not None and user.created_unix_s == record.user_created_unix_s

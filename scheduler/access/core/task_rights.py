@@ -88,7 +88,7 @@ def resolve_task_caller(snapshot: Snapshot, record: ServiceRecord, access: Acces
             for user in snapshot.users.values()
             if user.role is Role.TENANT and may_change(user, record.project)
         ]
-    if not users:  # deployed by an older version, or before the cluster had users
+    if not users:  # the revision has no author, as before the cluster had users
         return Caller(Identity(IdentityKind.USER, ""), User("", Role.VIEWER), access)
     user = _intersect_rights(users, ServiceKey(record.project, record.spec.name))
     if not may_change(user, record.project):

@@ -48,7 +48,6 @@ from dray.scheduler.commands.core.rules.checks import (
 )
 from dray.scheduler.commands.core.rules.compose_names import choose_source
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
-from dray.scheduler.commands.core.rules.deployed_litter import keep_deployed_litter
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
 from dray.scheduler.commands.core.rules.project_merge import (
     merge_by_key,
@@ -89,11 +88,10 @@ from dray.scheduler.state.core.lookup import (
     services_of,
 )
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
-from dray.scheduler.state.core.revision_files import (
-    index_contents,
-    list_mounted_files,
-)
+from dray.scheduler.state.core.revision_files import list_mounted_files
+from dray.scheduler.store.core import legacy
 from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict
+from dray.scheduler.store.core.revisions import index_contents
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
     ApplyProjectResponse,
@@ -161,7 +159,7 @@ def apply_project(
     sent = wanted.contents
     wanted = _complete_partial_apply(record, wanted, before, others)
     if record is not None and not wanted.force_replace and wanted.reverted_from is None:
-        with_litter = keep_deployed_litter(record, before, wanted.spec, wanted.contents)
+        with_litter = legacy.keep_deployed_litter(record, before, wanted.spec, wanted.contents)
         contents = merge_contents(record, with_litter, wanted.contents)
         wanted = dataclasses.replace(wanted, spec=with_litter, contents=contents)
     checked = _without_stored_network_options(wanted.spec, requested_networks)

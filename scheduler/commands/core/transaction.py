@@ -49,12 +49,7 @@ from dray.scheduler.commands.core.tag_pins import follow_service_changes
 from dray.scheduler.state.core.changes import list_changed_contents
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
-from dray.scheduler.state.core.revision_files import (
-    build_store_key,
-    index_contents,
-    list_mounted_files,
-    with_named_files,
-)
+from dray.scheduler.state.core.revision_files import list_mounted_files, with_named_files
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
     PUBLISHED_PORTS_GUARD_KEY,
@@ -67,6 +62,7 @@ from dray.scheduler.store.core.keys import (
     vip_key,
 )
 from dray.scheduler.store.core.records import ProjectRecord, RevisionCounter
+from dray.scheduler.store.core.revisions import build_store_key, index_contents
 from dray.scheduler.store.core.shared_environments import (
     SHARED_ENVIRONMENT_BYTES_MIN,
     EnvironmentEncoder,

@@ -190,11 +190,10 @@ class ReplicationLoop:
         volumes, events = [], []
         extension_s = choose_lease_extension_s(view, group)
         for volume in group.volumes:
-            state = replace(
-                volume.state,
-                holders=holders if volume in group.replicated else volume.state.holders,
-                # A leader of 8a848b55 may have left a hold without an operation.
-                is_held=volume.state.is_held and volume.pin.running_operation is not None,
+            state = (
+                replace(volume.state, holders=holders)
+                if volume in group.replicated
+                else volume.state
             )
             if witnesses is not None:
                 secret = self._term.environment.random_bytes(32)

@@ -49,9 +49,10 @@ from dray.scheduler.planning.reconcile.data.protection import with_default_copie
 from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
 from dray.scheduler.planning.reconcile.listening_ports import with_expected_ports
 from dray.scheduler.planning.rollout import target_revision
-from dray.scheduler.state.core.revision_files import FileKey, index_contents, list_mounted_files
+from dray.scheduler.state.core.revision_files import list_mounted_files
 from dray.scheduler.store.core.kept_records import KeptTask
 from dray.scheduler.store.core.records import ProjectRecord
+from dray.scheduler.store.core.revisions import FileKey, index_contents
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, has_placeholders, value_scope
 

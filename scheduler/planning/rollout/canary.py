@@ -36,6 +36,7 @@ from dray.scheduler.planning.rollout.error_rates import (
     is_error_rate_worse,
     requests_since,
 )
+from dray.scheduler.store.core import legacy
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import CanaryVerdict
 
@@ -198,12 +199,10 @@ def advance_canary(
         slots: The desired slots; at least one.
         traffic: Request counts and promotions.
     """
-    # Earlier releases stored wall times, which may be in the future.
+    verdict = legacy.clamp_canary_times(verdict, now_unix_s)
     verdict = replace(
         verdict,
-        since_unix_s=min(verdict.since_unix_s, now_unix_s),
-        based_unix_s=min(verdict.based_unix_s, now_unix_s),
-        closed_since_unix_s=min(verdict.closed_since_unix_s or now_unix_s, now_unix_s)
+        closed_since_unix_s=(verdict.closed_since_unix_s or now_unix_s)
         if traffic.task_health.closed_port
         else NO_TIME,
         step_successes=min(

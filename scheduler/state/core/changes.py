@@ -16,7 +16,7 @@ from dray.compose.changes.diff import (
     diff_projects,
 )
 from dray.model import ContentRef, ProjectSpec, ServiceRecord
-from dray.scheduler.state.core.revision_files import format_content_path
+from dray.scheduler.store.core.revisions import format_content_path
 from dray.views import ChangeKind, SpecChange
 from dray.views.text import RESTART_PATH
 

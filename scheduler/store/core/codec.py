@@ -14,8 +14,8 @@ from typing import Any, ClassVar, Final, Protocol, TypeAlias
 from dray.convert import from_bytes, register, to_bytes
 from dray.errors import InvalidRequest
 from dray.model import Assignment
+from dray.scheduler.store.core import legacy
 from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment, unpack_assignment
-from dray.scheduler.store.core.extended_leases import add_marker, remove_marker
 from dray.scheduler.store.core.keys import ParsedKey, parse_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.web_records import WebRecord, swap_closed_host
@@ -47,7 +47,7 @@ def encode(value: StoredValue) -> bytes:
         return pack_assignment(value)
     if isinstance(value, WebRecord):
         return to_bytes(swap_closed_host(value))
-    return to_bytes(add_marker(value) if isinstance(value, VolumePin) else value)
+    return to_bytes(value)
 
 
 def decode(item: Item) -> tuple[ParsedKey, StoredValue] | None:
@@ -76,7 +76,7 @@ def decode_as[StoredT](item: Item, cls: type[StoredT]) -> StoredT:
         elif cls is Assignment:
             value = unpack_assignment(item.value, item.mod_revision)
         elif cls is VolumePin:
-            value = remove_marker(from_bytes(item.value, VolumePin))
+            value = legacy.remove_marker_lease(from_bytes(item.value, VolumePin))
         elif cls is WebRecord:
             value = swap_closed_host(from_bytes(item.value, WebRecord))
         else:

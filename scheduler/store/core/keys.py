@@ -306,7 +306,7 @@ def drain_key(node_id: NodeId) -> str:
     """Return the key that is written when a node's drain begins; its revision orders drains.
 
     It lists the slots that must serve after their move, as `format_drained_slot` names them and
-    separated by spaces. Earlier releases stored the node's id, which matches no slot.
+    separated by spaces.
     """
     return f"{KEY_ROOT}{KeyKind.DRAIN.path}/{node_id}"
 

@@ -394,10 +394,8 @@ class VolumePin:
 
     @property
     def is_held(self) -> bool:
-        """Whether an operation keeps all tasks from it, also one of a leader of 8a848b55."""
-        if self.operation is not None and self.operation.is_holding:
-            return True
-        return self.replication is not None and (self.replication.is_held or self.is_reverting)
+        """Whether an operation or a pending revert keeps all tasks from it."""
+        return (self.operation is not None and self.operation.is_holding) or self.is_reverting
 
     @property
     def is_reverting(self) -> bool:

@@ -1,12 +1,15 @@
-"""Finds the settings that apply to the tasks of an earlier revision."""
+"""Finds the settings that apply to the tasks of an earlier revision, and names its contents."""
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterable
+from typing import Final, TypeAlias
 
-from dray.model import ServiceKey, ServiceRecord, ServiceRevision
+from dray.model import ContentKind, ContentRef, ServiceKey, ServiceRecord, ServiceRevision
+from dray.scheduler.store.core.keys import content_key
 from dray.scheduler.store.core.snapshot import Snapshot
 
+FileKey: TypeAlias = tuple[ContentKind, str]
 _REVISIONS_SEARCHED_MAX: Final = 100  # more than a service keeps
 
 
@@ -25,3 +28,18 @@ def find_last_equivalent(
         if record is not None and record.spec.keeps_tasks_of(own.spec):
             return record
     return own
+
+
+def index_contents(refs: Iterable[ContentRef]) -> dict[FileKey, ContentRef]:
+    """Return contents by their kind and key; the last one of each wins."""
+    return {(ref.kind, ref.key): ref for ref in refs}
+
+
+def format_content_path(ref: ContentRef) -> str:
+    """Return the path under which a diff shows a changed content."""
+    return f"{ref.kind.name.lower()}s.{ref.key}.content"
+
+
+def build_store_key(project: str, ref: ContentRef) -> str:
+    """Return the key under which a project's content is stored; empty: the content is gone."""
+    return content_key(project, ref.kind, ref.key, ref.digest) if ref.digest else ""

@@ -32,6 +32,7 @@ from dray.model import (
     StoreRevision,
 )
 from dray.names import NodeId
+from dray.scheduler.store.core import legacy
 from dray.scheduler.store.core.assignments import DamagedValue
 from dray.scheduler.store.core.codec import StoredValue, decode_as
 from dray.scheduler.store.core.keys import KeyKind, ParsedKey, parse_key
@@ -112,6 +113,8 @@ def decode_change(change: Change) -> DecodedChange | None:
 
 def _decode_item(key: ParsedKey, item: Item) -> DecodedChange:
     value = decode_as(item, key.kind.record_class)
+    if key.kind is KeyKind.DRAIN:
+        value = legacy.normalize_drained_slots(value)
     if isinstance(value, Assignment) and value.node_id != key.parts[0]:
         raise DamagedValue(f"{item.key} holds the assignment of node {value.node_id}")
     if isinstance(value, StagedRecord):

@@ -83,7 +83,6 @@ class VolumeReplication:
         holders: The nodes that receive its snapshots.
         leases: The leases that its node may be enforcing, oldest first.
         promotions: The earlier copies that it continues, oldest first, at most 16.
-        is_held: No task may use the volume; repeats its operation's hold for leaders of 8a848b55.
         problem: Why it is less protected than it should be; empty: it is not.
         addresses: Where the witnesses of `leases` were last seen.
         reverting_to: The snapshot that must replace its data before any task uses it; empty: none.
@@ -101,7 +100,6 @@ class VolumeReplication:
     holders: tuple[NodeId, ...] = ()
     leases: tuple[WriteLease, ...] = ()
     promotions: tuple[ReplicaPromotion, ...] = ()
-    is_held: bool = False
     problem: str = ""
     addresses: tuple[WitnessAddress, ...] = ()
     reverting_to: str = ""

@@ -1035,7 +1035,6 @@ class VolumeReplication(_message.Message):
     LEASES_FIELD_NUMBER: _builtins.int
     PROMOTIONS_FIELD_NUMBER: _builtins.int
     LOST_WRITES_FIELD_NUMBER: _builtins.int
-    IS_HELD_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     REVERTING_TO_FIELD_NUMBER: _builtins.int
@@ -1046,8 +1045,6 @@ class VolumeReplication(_message.Message):
     HAS_HOST_OUTLIVED_DAEMON_FIELD_NUMBER: _builtins.int
     is_pooled: _builtins.bool
     """The copy is in its node's storage pool."""
-    is_held: _builtins.bool
-    """No task may use the volume; repeats its operation's hold for leaders of 8a848b55."""
     problem: _builtins.str
     """Why it is less protected than it should be; empty: it is not."""
     reverting_to: _builtins.str
@@ -1097,7 +1094,6 @@ class VolumeReplication(_message.Message):
         leases: _abc.Iterable[_replication_pb2.WriteLease] | None = ...,
         promotions: _abc.Iterable[Global___ReplicaPromotion] | None = ...,
         lost_writes: _abc.Iterable[Global___LostWrites] | None = ...,
-        is_held: _builtins.bool = ...,
         problem: _builtins.str = ...,
         addresses: _abc.Iterable[_replication_pb2.WitnessAddress] | None = ...,
         reverting_to: _builtins.str = ...,
@@ -1109,7 +1105,7 @@ class VolumeReplication(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "conversion_error", b"conversion_error", "converted_unix_s", b"converted_unix_s", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "lost_writes", b"lost_writes", "problem", b"problem", "promotions", b"promotions", "retries_conversion", b"retries_conversion", "reverting_to", b"reverting_to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "conversion_error", b"conversion_error", "converted_unix_s", b"converted_unix_s", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_pooled", b"is_pooled", "leases", b"leases", "lost_writes", b"lost_writes", "problem", b"problem", "promotions", b"promotions", "retries_conversion", b"retries_conversion", "reverting_to", b"reverting_to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -17,10 +17,10 @@ from dray.model import (
 )
 from dray.scheduler.commands.core.rules import revision_files
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
-from dray.scheduler.state.core.revision_files import build_store_key
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.records import ContentRecord, RolloutVerdict
+from dray.scheduler.store.core.revisions import build_store_key
 from dray.scheduler.store.interface import Delete, Put
 from dray.views import ChangeKind, RolloutState
 from tests.contract.client.rig import cluster, project_of, running, with_nodes

@@ -48,7 +48,7 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import takeover_key, volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.core.volume_records import VolumeReplication
+from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.scheduler.store.interface import Put
 from dray.views import (
     ComposeContainer,
@@ -413,7 +413,9 @@ async def test_up_waits_for_a_short_conversion(tmp_path, monkeypatch):
         await rig.up()
         await rig.start(client, 1)
         pin, key = VolumePin("shop", NAME, node_id(1), 1, True), volume_key("shop", NAME)
-        held = replace(pin, replication=VolumeReplication(is_held=True))
+        held = replace(
+            pin, operation=VolumeOperation("1", "conversion", "converting", is_holding=True)
+        )
         await rig.made.write(Put(key, encode(held)))
 
         async def release_after_one_attempt(*_):

@@ -277,7 +277,7 @@ def _format(part: object) -> str:
         (lease.lease_id[:4], *lease.witnesses, "A" * lease.is_acquired + "R" * lease.is_revoked)
         for lease in state.leases
     ]
-    flags = " held" * state.is_held + " plain" * (not state.is_pooled)
+    flags = " held" * part.is_held + " plain" * (not state.is_pooled)
     return (
         f"{part.volume} on {part.node_id}{flags}"
         f" holders={state.holders} stale={[copy.node_id for copy in part.stale_copies]} "

@@ -26,12 +26,8 @@ from dray.model import (
 )
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.state.core.lookup import revisions_of
-from dray.scheduler.state.core.revision_files import (
-    format_content_path,
-    index_contents,
-    list_mounted_files,
-    with_named_files,
-)
+from dray.scheduler.state.core.revision_files import list_mounted_files, with_named_files
+from dray.scheduler.store.core.revisions import format_content_path, index_contents
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
 

@@ -74,7 +74,7 @@ def check_drain(
 
 
 def _find_earlier_drains(base: Baseline, nodes: Set[NodeId]) -> set[NodeId]:
-    """Return the other drained nodes whose turn is first; an older release stores no turn."""
+    """Return the other drained nodes whose turn is first; one without a turn is before all."""
     turns = {
         node_id: base.snapshot.mod_revisions.get(drain_key(node_id), 0)
         for node_id in base.snapshot.nodes
@@ -152,7 +152,7 @@ def _list_moved_slots(base: Baseline, nodes: Set[NodeId]) -> Iterator[tuple[Slot
     """Yield the replicas that these nodes had when their drains began, with their new nodes."""
     snapshot = base.snapshot
     drained = {name for node_id in nodes for name in snapshot.drains.get(node_id, ())}
-    services = {ServiceKey(*name.split("/")[:2]) for name in drained if "/" in name}
+    services = {ServiceKey(*name.split("/")[:2]) for name in drained}
     for slot in list_slots(snapshot, services):
         if format_drained_slot(slot) in drained:
             for item in base.context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, ()):

@@ -8,9 +8,10 @@ from typing import Final
 
 from dray.model import ContentKind, ProjectSpec, ServiceKey, ServiceRecord
 from dray.scheduler.state.core.lookup import revisions_of, services_of
-from dray.scheduler.state.core.revision_files import index_contents, list_mounted_files
+from dray.scheduler.state.core.revision_files import list_mounted_files
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import ProjectRecord, SyncedService, SyncRecord
+from dray.scheduler.store.core.revisions import index_contents
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
 

@@ -8,8 +8,7 @@ rules that rule out two writers:
 2. A replica takes over only if the node has reported that it enforces one of them, and too few
    witnesses of each are left to renew it. The commit fails if the list has changed meanwhile.
 3. A lease is marked as revoked before any witness is asked, so that every leader replaces it.
-4. The leader waits for a lease's extension, which witnesses do not know. A leader that does not
-   know it either finds the volume unarmed (`dray.scheduler.store.core.extended_leases`).
+4. The leader waits for a lease's extension, which witnesses do not know.
 5. The target of a move acquires its first lease before it has the volume, and the switch stores it
    (`dray.scheduler.features.volumes.first_leases`).
 """

@@ -157,13 +157,10 @@ def is_placeholder(pin: VolumePin) -> bool:
 
 
 def with_operation(pin: VolumePin, operation: VolumeOperation) -> VolumePin:
-    """Return a pin with an operation, and with the flags that a leader of 8a848b55 obeys."""
+    """Return a pin with an operation; the end of a revert releases its data."""
     state = pin.replication
-    if operation.kind == Kind.CONVERT or (state is not None and state.is_pooled):
-        is_revert = operation.kind == Kind.REVERT
-        state = replace(
-            state or VolumeReplication(), is_held=operation.is_holding and not is_revert
-        )
+    if state is None and operation.kind == Kind.CONVERT:
+        state = VolumeReplication()
     if state is not None and operation.kind == Kind.REVERT and not operation.step:
         state = replace(state, reverting_to="")
     return replace(pin, operation=operation, replication=state)
@@ -237,7 +234,7 @@ def begin(
                 pin = replace(pin, anonymous_key=operation.label)
         running = pin.running_operation
         if running is None and pin.is_held and operation.kind != Kind.REVERT:
-            raise _build_busy_error(snapshot, pin)  # by a leader of 8a848b55
+            raise _build_busy_error(snapshot, pin)  # a revert that has yet to get its operation
         if running is not None:
             gives_way = is_urgent and running.kind in READING_KINDS
             if not (gives_way or _may_interrupt(operation, running)):

@@ -122,7 +122,7 @@ def _find_closed_predecessor(snapshot: Snapshot, key: ServiceKey) -> ServiceSpec
 
 
 def _iter_service_routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, IngressRoute]]:
-    """Yield all routes. An older scheduler may have stored another on the dashboard's name."""
+    """Yield all routes. The dashboard's hides a stored one that has its host name."""
     web = find_enabled_web(snapshot)
     if web is not None:
         yield (

@@ -16,6 +16,7 @@ from dray.errors import InvalidRequest, NotFound
 from dray.model import ClusterRecord
 from dray.restic.selection import select_snapshot
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
+from dray.scheduler.store.core import legacy
 from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import Backup, BackupSelection
 
@@ -266,11 +267,8 @@ def find_expired(
 
 def _find_verified(entries: Sequence[_Entry], status: BackupStatus) -> list[str]:
     """Return the moment of the last verified backup among some, newest first, if it is there."""
-    if backup_id := status.verified_backup_id:
-        return [entry.moment for entry in entries if entry.snapshot.snapshot_id == backup_id]
-    # Earlier releases recorded only the time.
-    verified_s = status.verifications.succeeded_unix_s or -math.inf
-    return [entry.moment for entry in entries if entry.snapshot.unix_s <= verified_s][:1]
+    backup_id = legacy.find_verified_backup_id(status, (entry.snapshot for entry in entries))
+    return [entry.moment for entry in entries if entry.snapshot.snapshot_id == backup_id]
 
 
 def _list_surplus(entries: Sequence[_Entry], keep: int, doubted: set[str]) -> Iterator[_Entry]:

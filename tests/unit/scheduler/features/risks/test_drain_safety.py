@@ -31,11 +31,11 @@ CASES = {
 
 @pytest.mark.parametrize(("report", "usage", "expected"), CASES.values(), ids=CASES)
 def test_only_an_unhealthy_task_moved_by_the_drain_blocks_the_safe_verdict(report, usage, expected):
-    """A drain of an earlier release has recorded no slots."""
+    """Only the slots that the drain has recorded count."""
     cluster = Cluster().run("web", 2)
     cluster.attempts[TASK_ID] = replace(cluster.attempts[TASK_ID], **report)
     cluster.drained, cluster.usage = [1], {2: NodeUsage(**usage)}
-    for value, verdict in (("shop/web/1", expected), ("shop/web/2", "safe"), (node_id(1), "safe")):
+    for value, verdict in (("shop/web/1", expected), ("shop/web/2", "safe")):
         cluster.drains = {node_id(1): frozenset({value})}
         assert cluster.judge(1) == verdict
 

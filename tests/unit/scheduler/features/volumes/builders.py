@@ -28,7 +28,7 @@ from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.records import ProjectRecord, SchedulerRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.core.volume_records import VolumeReplication
+from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from tests.support import builders
 from tests.support.builders import a_node, a_record, an_id, an_info, node_id
 
@@ -47,8 +47,12 @@ def service(name="db", sources=("data",), loss_max_s=60.0, **options):
 def cluster(*services, zones="aaaa", tasks=None, is_held=False) -> ReplicationView:
     """Return a node for each letter of `zones`; n1 has the volumes data and wal."""
     specs = tuple(VolumeSpec(key, f"shop_{key}", copies=2) for key in ("data", "wal"))
-    state = VolumeReplication(is_pooled=True, is_held=is_held)
-    pins = (VolumePin("shop", s.name, node_id(1), 5.0, True, replication=state) for s in specs)
+    state = VolumeReplication(is_pooled=True)
+    operation = VolumeOperation("1", "restore", "restoring", is_holding=True) if is_held else None
+    pins = (
+        VolumePin("shop", s.name, node_id(1), 5.0, True, replication=state, operation=operation)
+        for s in specs
+    )
     nodes = [a_node(number, labels={"zone": zone}) for number, zone in enumerate(zones, 1)]
     snapshot = replace(
         builders.a_snapshot(map(a_record, services), tasks, nodes=nodes),

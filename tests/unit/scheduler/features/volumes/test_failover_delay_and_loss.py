@@ -7,16 +7,12 @@ from dataclasses import replace
 import pytest
 
 from dray.cluster.replication import WRITE_LEASE_S, LeaseState
-from dray.convert import from_bytes
 from dray.data.replication import DEFAULT_FAILOVER_SILENCE_S
 from dray.model import Dependency, VolumeSpec
 from dray.scheduler.features.volumes.core import delays, leases, lost_writes, promotion
 from dray.scheduler.features.volumes.core.file_order import find_awaited_database, list_file_groups
 from dray.scheduler.planning.replication.groups import list_groups
-from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.extended_leases import remove_marker
-from dray.scheduler.store.core.records import JobVerdict, VolumePin
-from dray.scheduler.store.core.volume_records import is_armed
+from dray.scheduler.store.core.records import JobVerdict
 from tests.support.builders import a_slot
 from tests.unit.scheduler.features.volumes.builders import (
     DATA,
@@ -30,7 +26,6 @@ from tests.unit.scheduler.features.volumes.builders import (
     take_over,
     with_container,
     with_extensions,
-    with_state,
     with_store,
 )
 
@@ -70,18 +65,6 @@ def test_a_fast_witness_does_not_end_an_extended_lease_early(extension_s):
     writes_for_s = (WRITE_LEASE_S + extension_s) / writer_rate
     assert not has_expired(writes_for_s * witness_rate + KILL_MARGIN_S)
     assert has_expired(DEFAULT_FAILOVER_SILENCE_S)
-
-
-def test_an_older_leader_cannot_fail_over_until_the_node_has_a_short_lease():
-    """Nor can a later one, once the older one has rewritten the pin without the extension."""
-    view = with_state(protected(), leases=(replace(LEASE, extension_s=16.0),))
-    pin = view.snapshot.volume_pins[DATA]
-    stored = from_bytes(encode(pin), VolumePin)
-    assert remove_marker(stored) == pin
-    known = tuple(replace(lease, extension_s=0.0) for lease in stored.replication.leases)
-    rewritten = with_state(view, leases=known).snapshot.volume_pins[DATA]
-    assert not is_armed(remove_marker(rewritten).replication.leases)
-    assert leases.with_acquired(known, {LEASE.lease_id}) == (LEASE,)
 
 
 @pytest.mark.parametrize(

@@ -146,18 +146,15 @@ def test_find_pins_returns_only_the_pins_of_the_running_operation_sorted():
 @pytest.mark.parametrize(
     ("pin", "operation", "state"),
     [
-        (POOLED, at(Kind.MOVE, Step.STOP), VolumeReplication(is_pooled=True, is_held=True)),
-        (POOLED, at(Kind.MOVE, Step.CATCH_UP), VolumeReplication(is_pooled=True)),
-        (POOLED, at(Kind.REVERT), VolumeReplication(is_pooled=True)),
-        (running(at(Kind.MOVE, Step.STOP)), at(Kind.MOVE, ""), VolumeReplication(is_pooled=True)),
-        (PLAIN, at(Kind.CONVERT, Step.STOP), VolumeReplication(is_held=True)),
+        (POOLED, at(Kind.CONVERT, Step.STOP), VolumeReplication(is_pooled=True)),
+        (PLAIN, at(Kind.CONVERT, Step.STOP), VolumeReplication()),
         (PLAIN, at(Kind.RESTORE), None),
         (PLAIN, at(Kind.REVERT, ""), None),
         (replace(PLAIN, replication=VolumeReplication()), at(Kind.RESTORE), VolumeReplication()),
     ],
 )
-def test_a_volume_hold_is_also_stored_in_the_legacy_field(pin, operation, state):
-    """Only where such a leader would also release it; a revert has its own mark."""
+def test_only_a_conversion_gives_a_plain_volume_a_replication_state(pin, operation, state):
+    """An existing state stays as it is."""
     assert running(operation, pin) == replace(pin, operation=operation, replication=state)
 
 
@@ -249,7 +246,7 @@ def test_pin_edits_are_refused_during_operations_except_backup_verify_and_failov
     harmless = (Kind.BACKUP, Kind.VERIFY, Kind.FAILOVER)
     for pin in (None, POOLED, running(at(Kind.MOVE, "")), *(running(at(k)) for k in harmless)):
         operations.check_editable(SHOP, pin)
-    held = replace(POOLED, replication=VolumeReplication(is_pooled=True, is_held=True))
+    held = replace(POOLED, replication=VolumeReplication(is_pooled=True, reverting_to="s"))
     for pin in (held, *(running(at(kind)) for kind in Kind if kind not in harmless)):
         with pytest.raises(VolumeBusy, match="shop/data is busy"):
             operations.check_editable(SHOP, pin)

@@ -130,9 +130,9 @@ def test_a_removed_node_keeps_no_container():
     "fields",
     [
         {"operation": VolumeOperation("1", "conversion", "copying")},
-        {"replication": VolumeReplication(is_held=True)},
+        {"replication": VolumeReplication(reverting_to="s")},
     ],
-    ids=["a conversion that only copies ahead", "a hold of an earlier release"],
+    ids=["a conversion that only copies ahead", "a revert without its operation"],
 )
 def test_a_container_stays_until_a_conversion_needs_its_volume(fields):
     """That conversion may still be cancelled."""
