@@ -106,6 +106,7 @@ from dray.scheduler.planning.reconcile.update_order import (
 from dray.scheduler.planning.reconcile.updates import (
     UNFINISHED_ROLLOUT_STATES,
     confirm_reports,
+    defer_end_of_rollback,
     find_revision_fallback,
     gather_canary_inputs,
     rollout_status_by_slot,
@@ -220,6 +221,7 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
     if per_slot:
         plan.start_actions = list(_with_per_slot_pins(plan.start_actions, per_slot))
     _stop_surplus_tasks(context, record, target_record, wanted, plan)
+    plan.verdicts = defer_end_of_rollback(context, key, plan.verdicts, plan.stop_actions)
     plan.verdicts += update_ports_verdict(context, key)
     return plan
 

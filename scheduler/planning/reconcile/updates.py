@@ -28,7 +28,14 @@ from dray.model import (
     has_data,
 )
 from dray.scheduler.planning import reasons
-from dray.scheduler.planning.reconcile.actions import StatusNote
+from dray.scheduler.planning.reconcile.actions import (
+    Action,
+    ForgetTask,
+    StatusNote,
+    StopTask,
+    StoreVerdict,
+    VerdictChange,
+)
 from dray.scheduler.planning.reconcile.completed_slots import list_completed_slots
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -427,6 +434,32 @@ def with_safe_rollback_target(snapshot: Snapshot, rollout: RolloutVerdict) -> Ro
             is_same_kind = record.spec.mode.kind is origin.spec.mode.kind
             return replace(rollout, from_revision=record.revision) if is_same_kind else rollout
     return rollout
+
+
+def defer_end_of_rollback(
+    context: PlanningContext, key: ServiceKey, changes: list[VerdictChange], stops: list[Action]
+) -> list[VerdictChange]:
+    """Return a plan's changes, without the end of a rollback whose failed tasks are still leaving.
+
+    Commands return when that end is stored. A failed task that stays on purpose, because the
+    restored one does not serve either, does not delay it.
+    """
+    stored = context.snapshot.rollouts.get(key)
+    if stored is None or stored.state is not RolloutState.ROLLING_BACK:
+        return changes
+    ending = {action.task_id for action in stops if isinstance(action, StopTask | ForgetTask)}
+    is_leaving = any(
+        (item.task.stop or item.task.task_id in ending)
+        and not context.matches_revision(item, stored.from_revision)
+        for items in context.assigned_tasks.get(key, {}).values()
+        for item in items
+    )
+    return [change for change in changes if not (is_leaving and _ends_rollback(change))]
+
+
+def _ends_rollback(change: VerdictChange) -> bool:
+    verdict = change.verdict if isinstance(change, StoreVerdict) else None
+    return isinstance(verdict, RolloutVerdict) and verdict.state is RolloutState.ROLLED_BACK
 
 
 @dataclass(slots=True)

@@ -165,6 +165,18 @@ def test_a_failed_rollout_rolls_back() -> None:
     assert {task.service_revision for task in world.all_tasks()} == {1}
 
 
+@pytest.mark.parametrize("order", UpdateOrder)
+def test_a_rollback_ends_only_when_the_failed_tasks_are_gone(order: UpdateOrder) -> None:
+    """`dray up` returns at that moment, and `dray ps` would still list them."""
+    world = a_rollout(1, UpdatePolicy(order=order, failure_action=FailureAction.ROLLBACK))
+    for _ in range(30):
+        fail_new(world, rounds=1)
+        if (state := world.snapshot().rollouts[a_key()].state) is RolloutState.ROLLED_BACK:
+            break
+    assert state is RolloutState.ROLLED_BACK
+    assert [task.service_revision for task in world.all_tasks()] == [1]
+
+
 def scale(world: World, replicas: int) -> None:
     """Let the service have other replicas, and nothing else changed."""
     newest = world.services[a_key()]
