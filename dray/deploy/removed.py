@@ -81,7 +81,8 @@ async def wait_until_tasks_gone(
     from dray.views.text import pluralize
 
     while True:
-        tasks = (await client.list_tasks(project)).tasks
+        # An ended task counts as a user of its volumes until the leader has forgotten it.
+        tasks = (await client.list_tasks(project, with_ended=True)).tasks
         left = sum(task.slot.service in services for task in tasks if task.task_id is not None)
         if not left:
             return

@@ -664,11 +664,11 @@ class ClusterState:
         record = self.snapshot.services.get(key)
         if record is None or self.leader_state is None:
             return NEVER_UNIX_S
-        if not tasks and record.spec.mode.kind in _REPLICATED_KINDS:
-            # An ended task counts as a user of its volumes until the leader has forgotten it.
-            if self.task_index.tasks_of_service(key):
-                return NEVER_UNIX_S
-        elif not tasks and self._may_still_get_tasks(key):
+        # An ended task counts as a user of its volumes until the leader has forgotten it.
+        if any(assigned.task.stop for assigned in self.task_index.tasks_of_service(key)):
+            return NEVER_UNIX_S
+        is_replicated = record.spec.mode.kind in _REPLICATED_KINDS
+        if not tasks and not is_replicated and self._may_still_get_tasks(key):
             return NEVER_UNIX_S
         if record.spec.mode.kind in JOB_KINDS:
             is_done = all(

@@ -189,6 +189,19 @@ async def test_removing_one_service_keeps_the_rest_of_the_project() -> None:
         assert "volumes of a whole project" in (await run_command(made, "down", "shop/db", "-v"))[2]
 
 
+async def test_a_removal_waits_until_the_leader_has_forgotten_the_ended_tasks() -> None:
+    """Until then, they count as users of their volumes, which the next command may remove."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(a_service("web"), a_service("db")))
+        task = a_task(1, a_slot(1), stop=True)
+        await made.assign({1: [task]})
+        made.report(AttemptReport(task.task_id, 1, AttemptState.STOPPED))
+        made.lead()
+        status, out, _ = await run_command(made, "down", "shop/web", "--timeout", "1s")
+        assert (status, out) == (ExitCode.TIMED_OUT, "")
+
+
 async def test_down_prints_how_many_containers_are_still_stopping_until_its_timeout(
     monkeypatch,
 ) -> None:

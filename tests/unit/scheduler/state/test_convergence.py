@@ -101,6 +101,14 @@ def test_a_stopped_service_converges_once_the_leader_has_forgotten_its_ended_tas
     assert view(stopped, [], [ended]).is_converged
 
 
+def test_a_service_that_keeps_running_converges_once_its_surplus_tasks_are_forgotten():
+    """After an update or a scale-down, they may be the last users of a volume."""
+    ended = AttemptReport(task_id(2), 1, AttemptState.STOPPED)
+    tasks = [a_task(1), a_task(2, stop=True)]
+    assert not view([a_service()], tasks, [HEALTHY, ended]).is_converged
+    assert view([a_service()], tasks[:1], [HEALTHY, ended]).is_converged
+
+
 def test_an_unconfirmed_port_becomes_a_warning_after_the_confirmation_timeout():
     """Then it is a warning, unless no node has confirmed."""
     late = {"now_unix_s": CONFIRMATION_TIMEOUT_S}
