@@ -29,6 +29,7 @@ from dray.scheduler.application.feature import Application
 from dray.scheduler.application.rpc import CURRENT_CALL, Routing, Rpc
 from dray.scheduler.state.core.etcd_servers import etcd_disk_full_message
 from dray.scheduler.state.core.interfaces import LeaderInfo
+from dray.scheduler.state.peers import read_written_revision
 
 _STORE_UNAVAILABLE_ERRORS: Final = (Unavailable, DeadlineExceeded, AmbiguousWrite)
 _QUORUM_HINT: Final = (
@@ -55,6 +56,11 @@ class Endpoint:
         self._authorizer = app.get(CallAuthorizer)
         self._response_type = GetMessageClass(descriptor.output_type)
 
+    async def _catch_up(self, context: Any) -> None:
+        """Wait for the writes of the scheduler that has forwarded a call: its caller made them."""
+        if revision := read_written_revision(context):
+            await self._app.writer.wait_for_mirror(revision)
+
     def _wants_leader(self, request: Any) -> bool:
         if self._rpc.routing is Routing.ANY:
             return "write" in request.DESCRIPTOR.fields_by_name and bool(request.write.dry_run)
@@ -76,6 +82,7 @@ class UnaryEndpoint(Endpoint):
     async def serve(self, request: Any, context: Any) -> Message:
         """Handle a call, or abort it with an `ErrorDetail`."""
         environment, is_forwarding = self._app.environment, False
+        await self._catch_up(context)
         try:
             with self._authorizer.authorize_and_log(self._rpc, request, context):
                 leader, response = environment.remote_leader(), None

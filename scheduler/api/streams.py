@@ -40,6 +40,7 @@ class StreamEndpoint(Endpoint):
             for check in rechecks:
                 check()
 
+        await self._catch_up(context)
         try:
             async with guard_stream(recheck):
                 if not self.descriptor.server_streaming:

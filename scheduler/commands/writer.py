@@ -186,7 +186,8 @@ class Writer:
 
     async def _build_result(self, outcome: WriteOutcome) -> HandlerResult:
         """Return the reply of a write that was made now or, with `is_repeated`, before."""
-        await self._wait_for_mirror(outcome.revision)
+        self._peers.note_write(outcome.revision)
+        await self.wait_for_mirror(outcome.revision)
         fields = {field.name for field in dataclasses.fields(outcome.reply)}
         updates: dict[str, Any] = {}
         if "revision" in fields and not outcome.reply.revision:
@@ -195,7 +196,7 @@ class Writer:
             updates["is_repeated"] = outcome.is_replayed
         return HandlerResult(dataclasses.replace(outcome.reply, **updates), self._states.current())
 
-    async def _wait_for_mirror(self, revision: StoreRevision) -> None:
+    async def wait_for_mirror(self, revision: StoreRevision) -> None:
         """Wait a moment until this scheduler's mirror shows a write, so that reads after it do."""
         try:
             async with asyncio.timeout(_READ_YOUR_WRITE_TIMEOUT_S):

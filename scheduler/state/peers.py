@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 import grpc
@@ -14,6 +15,7 @@ from dray.addresses import HostPort
 from dray.api.v1 import cluster_pb2
 from dray.convert import ERROR_DETAIL_KEY, error_from_proto
 from dray.errors import DrayError, NotLeader, Unavailable
+from dray.model import StoreRevision
 from dray.names import id_bytes
 from dray.scheduler.state.core.interfaces import LeaderInfo
 from dray.scheduler.state.environment import SchedulerEnvironment
@@ -22,6 +24,8 @@ from dray.utils.timeouts import cancel_and_wait
 FORWARD_TIMEOUT_S: Final = 3.0  # a new leader is elected within the lease TTL of 5 s
 _METHOD_PREFIX: Final = "/dray.api.v1.ClusterService/"
 _CHANNELS_MAX: Final = 16  # to former leaders; then all are closed
+_WRITTEN_REVISION_KEY: Final = "dray-written-revision"  # gRPC metadata of a forwarded call
+_REVISION_DIGITS_MAX: Final = 19
 
 ChannelFactory = Callable[[HostPort], grpc.aio.Channel]
 """Opens a channel to another scheduler, with this one's certificates."""
@@ -36,6 +40,11 @@ class Peers:
         self._channels: dict[HostPort, grpc.aio.Channel] = {}
         self._old_channels: dict[HostPort, grpc.aio.Channel] = {}  # calls in flight continue
         self._channel_certificate = b""  # the certificate that `_channels` were opened with
+        self._written_revision = StoreRevision(0)
+
+    def note_write(self, revision: StoreRevision) -> None:
+        """Remember a write of this scheduler, which the leader must see before a later call."""
+        self._written_revision = max(self._written_revision, revision)
 
     async def close(self) -> None:
         """Close the channels to other schedulers."""
@@ -55,7 +64,7 @@ class Peers:
         leader = leader or self._environment.remote_leader()
         if leader is None:
             raise NotLeader("there is no leader", hint="try again in a moment")
-        start = _bind(self._get_channel(leader.address).unary_unary, method)
+        start = self._bind(self._get_channel(leader.address).unary_unary, method)
         with _manage_call(start(self._mark_forwarded(request), timeout=timeout_s)) as call:
             response: Message = await call
         return response
@@ -70,7 +79,7 @@ class Peers:
         self, address: HostPort, method: str, request: Any, timeout_s: float | None = None
     ) -> AsyncGenerator[Any]:
         """Yield a scheduler's responses to a call with one request."""
-        start = _bind(self._get_channel(address).unary_stream, method)
+        start = self._bind(self._get_channel(address).unary_stream, method)
         with _manage_call(start(request, timeout=timeout_s)) as call:
             async for response in call:
                 yield response
@@ -79,7 +88,7 @@ class Peers:
         self, method: str, first: Any, requests: AsyncIterator[Any], leader: LeaderInfo
     ) -> AsyncIterator[Any]:
         """Forward a stream of requests to the leader, and yield its responses."""
-        call = _bind(self._get_channel(leader.address).stream_stream, method)()
+        call = self._bind(self._get_channel(leader.address).stream_stream, method)()
         pump = self._start_forwarding(first, requests, call)
         try:
             with _manage_call(call):
@@ -100,7 +109,7 @@ class Peers:
 
         The leader sends its headers when it wants no more requests; `on_headers` passes that on.
         """
-        call = _bind(self._get_channel(leader.address).stream_unary, method)()
+        call = self._bind(self._get_channel(leader.address).stream_unary, method)()
         pump = self._start_forwarding(first, requests, call)
         try:
             with _manage_call(call):
@@ -124,6 +133,17 @@ class Peers:
         marked.header.forwarded_by = id_bytes(self._environment.scheduler_id)
         return marked
 
+    def _bind(self, create_method: Any, method: str) -> Any:
+        """Return the function that starts a call, from a channel's factory for its kind."""
+        start = create_method(
+            _METHOD_PREFIX + method,
+            request_serializer=lambda request: request.SerializeToString(),
+            response_deserializer=getattr(cluster_pb2, f"{method}Response").FromString,
+        )
+        # A store that was restored from a backup may be at a lower revision.
+        revision = min(self._written_revision, self._environment.mirror.revision)
+        return partial(start, metadata=((_WRITTEN_REVISION_KEY, str(revision)),))
+
     def _get_channel(self, address: HostPort) -> grpc.aio.Channel:
         """Return the channel to another scheduler."""
         issuer = self._environment.certificates
@@ -139,13 +159,10 @@ class Peers:
         return channel
 
 
-def _bind(create_method: Any, method: str) -> Any:
-    """Return the function that starts a call, from a channel's factory for its kind."""
-    return create_method(
-        _METHOD_PREFIX + method,
-        request_serializer=lambda request: request.SerializeToString(),
-        response_deserializer=getattr(cluster_pb2, f"{method}Response").FromString,
-    )
+def read_written_revision(context: Any) -> StoreRevision:
+    """Return the last write of the scheduler that has forwarded a call; 0: there is none."""
+    text = dict(context.invocation_metadata() or ()).get(_WRITTEN_REVISION_KEY, "")
+    return StoreRevision(int(text) if text.isdecimal() and len(text) <= _REVISION_DIGITS_MAX else 0)
 
 
 @contextlib.contextmanager
