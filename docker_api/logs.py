@@ -16,7 +16,6 @@ from dray.docker_api.core.answers.log_frames import (
     encode_frame,
     encode_log_line,
 )
-from dray.docker_api.core.names import swarm_service_id
 from dray.docker_api.core.routes import Route
 from dray.docker_api.core.task_history import (
     describe_log_source,
@@ -30,6 +29,7 @@ from dray.docker_api.wire import HandlerResult, StreamReply
 from dray.errors import DrayError, InvalidRequest, Unavailable
 from dray.model import JOB_KINDS, TERMINAL_ATTEMPT_STATES, SlotKey
 from dray.names import TaskId
+from dray.templates.swarm import swarm_service_id
 from dray.views import LogLine, LogPositions, LogQuery, Service, Task
 
 _RETRY_INTERVAL_S: Final = 1.0  # after a scheduler was lost

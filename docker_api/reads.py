@@ -22,7 +22,7 @@ from dray.docker_api.core.answers.tasks import (
     with_unreachable_fallback,
 )
 from dray.docker_api.core.entries import Entry, filter_entries, find_entry, parse_filters
-from dray.docker_api.core.names import ProjectResources, swarm_service_id, swarm_service_name
+from dray.docker_api.core.names import ProjectResources
 from dray.docker_api.core.routes import Route
 from dray.docker_api.core.task_history import get_api_task_id, split_into_swarm_tasks
 from dray.docker_api.core.values import Json
@@ -38,6 +38,7 @@ from dray.errors import (
 )
 from dray.model import ServiceKey
 from dray.names import DOCKER_NETWORK, TaskId, dns_label, is_id
+from dray.templates.swarm import swarm_service_id, swarm_service_name
 from dray.views import Node, Service, Task
 
 # Services whose tasks are listed one by one; more: all tasks at once.

@@ -25,13 +25,7 @@ from dray.docker_api.core.changes import (
     parse_secret,
 )
 from dray.docker_api.core.entries import Entry, find_entry
-from dray.docker_api.core.names import (
-    STANDALONE_SERVICES_PROJECT,
-    ProjectResources,
-    index_resource_names,
-    swarm_service_id,
-    swarm_service_name,
-)
+from dray.docker_api.core.names import ProjectResources, index_resource_names
 from dray.docker_api.core.routes import Route
 from dray.docker_api.core.service_requests import (
     ServiceRequest,
@@ -67,6 +61,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.names import check_project_name, check_service_name
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, swarm_service_id, swarm_service_name
 from dray.utils.polling import poll
 from dray.views import Service
 from dray.wire_versions import WireMinor

@@ -28,9 +28,6 @@ __all__ = [
 
 __version__ = "0.1.0.dev0"
 
-# Modules that earlier releases had directly in this package stay importable by their old names.
-__path__.append(f"{__path__[0]}/_deprecated")
-
 
 def __getattr__(name: str) -> object:
     """Import `connect` and `connect_async`, which need gRPC, on first use."""

@@ -14,22 +14,6 @@ from typing import Final
 
 from dray.errors import InvalidRequest
 
-__all__ = [
-    "ADDRESSES_MAX",
-    "HOST_LENGTH_MAX",
-    "HostPort",
-    "ServiceUrl",
-    "is_ip",
-    "is_loopback",
-    "is_public_address",
-    "parse_host",
-    "parse_host_port",
-    "parse_host_ports",
-    "parse_service_url",
-    "parse_service_urls",
-    "static_address_problem",
-]
-
 HOST_LENGTH_MAX: Final = 253  # RFC 1035: a name on the wire has 255 bytes
 ADDRESSES_MAX: Final = 16  # addresses of one list: clusters have 1, 3 or 5 schedulers
 _PORT_MAX: Final = 65_535

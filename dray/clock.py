@@ -12,8 +12,6 @@ import itertools
 import time
 from typing import Final, Protocol
 
-__all__ = ["Clock", "ManualClock", "SystemClock", "in_step_s", "sleep_in_step"]
-
 WAKEUP_ALIGNMENT_S: Final = 0.25  # grid on which the wake-ups of polling loops are aligned
 _YIELDS_PER_WAKEUP: Final = 20  # turns of the event loop that woken tasks get before time moves on
 

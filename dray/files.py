@@ -12,8 +12,6 @@ from typing import Final
 
 from dray.errors import DrayError, ErrorCode
 
-__all__ = ["STANDARD_INPUT", "DiskFiles"]
-
 STANDARD_INPUT: Final = "/dev/stdin"
 
 _PERMISSION_ERRNOS: Final = frozenset({errno.EACCES, errno.EPERM})

@@ -21,19 +21,6 @@ from typing import Final
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.images import is_digest
 
-__all__ = [
-    "ArchiveFile",
-    "ArchiveManifest",
-    "ArchiveReader",
-    "build_archive_end",
-    "build_header",
-    "build_padding",
-    "compute_chain_ids",
-    "count_held_layers",
-    "omit_held_layers",
-    "pass_if_complete",
-]
-
 ENTRIES_MAX: Final = 4_096
 METADATA_BYTES_MAX: Final = 4 * 2**20  # of a manifest, a config or an extended header
 CONFIGS_BYTES_MAX: Final = 8 * 2**20  # of all configs; an archive has one for each platform

@@ -10,36 +10,6 @@ lazy from hashlib import sha256
 
 from dray.names import dns_label
 
-__all__ = [
-    "DISK_FULL_KEY",
-    "DOCKER_HUB",
-    "HELD_CHAINS_MAX",
-    "HELD_LAYERS_KEY",
-    "IMAGES_PER_QUERY_MAX",
-    "LAYERS_MAX",
-    "PROJECT_IMAGE_HOST",
-    "SPACE_FREED_KEY",
-    "abbreviate_digests",
-    "compute_content_digest",
-    "full_name",
-    "has_same_content",
-    "imported_reference",
-    "is_copy",
-    "is_digest",
-    "is_imported",
-    "is_meant",
-    "is_named_after",
-    "is_reference",
-    "is_sent",
-    "names_registry",
-    "project_image_name",
-    "reference_for_copied_image",
-    "registry_of",
-    "repository_of",
-    "sent_reference",
-    "spare_image_name",
-]
-
 DOCKER_HUB: Final = "docker.io"  # the registry of references that name none
 IMAGES_PER_QUERY_MAX: Final = 100  # images in one `ImageQuery`
 LAYERS_MAX: Final = 512  # of an image that is sent by layer; Docker's overlay2 allows 128

@@ -17,33 +17,6 @@ from typing import Final, NewType, Protocol
 
 from dray.errors import InvalidRequest
 
-__all__ = [
-    "DNS_LABEL_LENGTH_MAX",
-    "DOCKER_NETWORK",
-    "ID_BYTES",
-    "ID_LENGTH",
-    "ClusterId",
-    "IdFactory",
-    "NodeId",
-    "RandomIds",
-    "RequestId",
-    "SchedulerId",
-    "TaskId",
-    "check_label",
-    "check_project_name",
-    "check_service_name",
-    "dns_label",
-    "id_bytes",
-    "id_text",
-    "is_id",
-    "is_project_name",
-    "is_run_of",
-    "job_of_run",
-    "pre_start_name",
-    "run_name",
-    "slot_name",
-]
-
 ClusterId = NewType("ClusterId", str)
 NodeId = NewType("NodeId", str)
 TaskId = NewType("TaskId", str)

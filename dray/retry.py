@@ -15,8 +15,6 @@ from dray.clock import Clock
 from dray.errors import DrayError
 from dray.utils.backoff import Backoff
 
-__all__ = ["ATTEMPTS_MAX", "Backoff", "Retry", "retry"]
-
 ATTEMPTS_MAX: Final = 1_000  # bounds the calls even when the deadline is far too late
 
 

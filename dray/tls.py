@@ -33,24 +33,6 @@ if TYPE_CHECKING:
     import grpc
     from grpc_health.v1.health import aio as health_aio
 
-__all__ = [
-    "CALLS_MAX",
-    "ETCD_PINGS",
-    "LIST_MESSAGE_BYTES_MAX",
-    "MESSAGE_BYTES_MAX",
-    "PINGS",
-    "BoundServer",
-    "Pings",
-    "Tls",
-    "TlsFiles",
-    "TlsSource",
-    "add_health_and_reflection",
-    "channel_options",
-    "client_channel",
-    "read_authority",
-    "server",
-    "server_options",
-]
 
 MESSAGE_BYTES_MAX: Final = 4_194_304  # gRPC's own default for receiving
 LIST_MESSAGE_BYTES_MAX: Final = 67_108_864  # pages of the store: 1,000 keys of up to 64 kB

@@ -22,20 +22,6 @@ from typing import Final
 
 from dray.errors import InvalidRequest
 
-__all__ = [
-    "CPU_MILLIS_MAX",
-    "DURATION_S_MAX",
-    "SIZE_BYTES_MAX",
-    "UNIT_TEXT_LENGTH_MAX",
-    "format_bytes",
-    "format_cpus",
-    "format_duration",
-    "format_size",
-    "parse_bytes",
-    "parse_cpus",
-    "parse_duration",
-]
-
 _BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 # In characters. No valid quantity is longer; bounds the work on hostile input.
 UNIT_TEXT_LENGTH_MAX: Final = 64

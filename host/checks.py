@@ -36,7 +36,6 @@ from dray.host.core.preflight import (
     KernelFacts,
     PreflightFinding,
     SetupPlan,
-    report,
 )
 from dray.host.core.requirements import check_requirements
 from dray.host.layout import HostLayout
@@ -52,16 +51,6 @@ from dray.machine.restart_settings import find_restart_risks, is_ip_forwarding_p
 from dray.machine.tools import TOOL_SEARCH_PATH, run_tool
 from dray.node.network.core.table import ruleset
 from dray.node.network.core.wireguard import INTERFACE_NAMES
-
-__all__ = [
-    "PreflightFinding",
-    "check_ranges",
-    "choose_ranges",
-    "detect_advertise_address",
-    "read_routes",
-    "report",
-    "run_preflight_checks",
-]
 
 ENGINE_TIMEOUT_S: Final = 5.0
 _NODE_PORTS: Final = (f"{GOSSIP_PORT}/tcp", f"{GOSSIP_PORT}/udp", f"{TUNNEL_PORT}/udp")

@@ -15,13 +15,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from dray.access.authority import (
-    CertificateAuthority,
-    PublicKey,
-    encode_compressed_public_key,
-    read_issuer_id,
-)
+from dray.access.authority import CertificateAuthority, PublicKey, encode_compressed_public_key
 from dray.access.ca_rotation import CaBundle
+from dray.access.certificate_info import read_issuer_id
 from dray.access.identity import REMOVED_NODE_ERROR_KEY, Identity, IdentityKind
 from dray.access.token import Token
 from dray.addresses import HostPort
@@ -36,8 +32,8 @@ from dray.errors import (
     PermissionDenied,
     Unavailable,
 )
-from dray.host.checks import PreflightFinding, check_ranges, choose_ranges, report
-from dray.host.core.preflight import EncryptionNeed
+from dray.host.checks import check_ranges, choose_ranges
+from dray.host.core.preflight import EncryptionNeed, PreflightFinding, report
 from dray.host.core.reachability import IPV6_NEEDS_ENCRYPTION
 from dray.host.layout import HostLayout
 from dray.host.membership import (
@@ -63,7 +59,6 @@ from dray.views import ManagerKeys, TokenKind
 if TYPE_CHECKING:
     from dray.scheduler.setup.bootstrap import BootstrappedCluster
 
-__all__ = ["ADMIN_USER_NAME", "CreatedCluster", "HostOptions", "HostSetup", "JoinedNode"]
 
 REJOIN_TIMEOUT_S: Final = 180.0
 ADMIN_USER_NAME: Final = "admin"  # the first user; `dray user` creates others

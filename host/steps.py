@@ -35,8 +35,8 @@ from dray.host.addresses import (
     find_source_address,
     list_interface_addresses,
 )
-from dray.host.checks import detect_advertise_address, report, run_preflight_checks
-from dray.host.core.preflight import EncryptionNeed, PreflightFinding
+from dray.host.checks import detect_advertise_address, run_preflight_checks
+from dray.host.core.preflight import EncryptionNeed, PreflightFinding, report
 from dray.host.core.reachability import describe_public_address
 from dray.host.layout import HostLayout
 from dray.host.live_restore import enable_live_restore

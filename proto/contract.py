@@ -22,7 +22,7 @@ PACKAGE: Final = "dray.api.v1"
 MODEL_FILES: Final = ("spec.proto", "state.proto")  # their classes are written by hand
 MODEL_MODULE: Final = "dray.model"
 TYPE_HINTS: Final = frozenset({"name", "no_repr", "required", "skip", "union"})
-FIELD_HINTS: Final = frozenset({"default", "last", "no_repr", "type"})
+FIELD_HINTS: Final = frozenset({"default", "no_repr", "type"})
 HINT_LINE: Final = re.compile(r"^ ?python:(.*)$", re.MULTILINE)
 SECTION: Final = re.compile(r" ?python module: (\S+)(.*)", re.DOTALL)
 

@@ -43,8 +43,6 @@ MODULE_BY_NAME: Final = {
     "StoreRevision": "dray.model",
     "StringMap": "dray.model.values",
 }
-PUBLIC_NAME: Final = re.compile(r"^(?:class |def )?([A-Za-z]\w*)(?:[:(]| =)", re.MULTILINE)
-REEXPORT: Final = re.compile(r"import (\w+) as \1$", re.MULTILINE)
 OTHER_EXPORTS: Final = {"LogPositions": "dray.views.log_positions"}
 IMPORTS: Final = """
 from __future__ import annotations
@@ -101,10 +99,7 @@ def _render_module(contract: Contract, module: str, module_by_name: dict[str, st
         if module_by_name.get(name, module) != module
     ]
     docstring = _render_docstring(contract.docstring_by_module[module], "")
-    import_text = "\n".join(imports)
-    public_names = sorted(PUBLIC_NAME.findall(body) + REEXPORT.findall(import_text))
-    import_text = REEXPORT.sub(r"import \1", import_text)
-    return "\n".join([*docstring, IMPORTS, import_text, f"__all__ = {public_names}", "", body])
+    return "\n".join([*docstring, IMPORTS, *imports, "", body])
 
 
 def _read_additions(module: str) -> tuple[list[str], dict[str, list[str]], list[str]]:
@@ -163,8 +158,7 @@ def _render_dataclass(
         )
     attributes: list[str] = []
     declarations: list[str] = []
-    members = zip(descriptor.field, definition.member_comments, strict=True)
-    for field, comment in sorted(members, key=lambda member: "last" in member[1].hints):
+    for field, comment in zip(descriptor.field, definition.member_comments, strict=True):
         annotation, default = _choose_type_and_default(contract, field, comment)
         text = comment.text
         if field.name in required:

@@ -27,7 +27,7 @@ from benchmarks.support.provenance import about
 from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc
 from dray.clock import SystemClock
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.convert import to_proto
 from dray.daemon.log import configure_logging, get_logger
 from dray.node.gossip.io.sockets import read_message

@@ -6,8 +6,6 @@ import enum
 
 from dray.errors import DrayError, ErrorCode, UsageError
 
-__all__ = ["ExitCode", "UsageError", "exit_code_of"]
-
 
 class ExitCode(enum.IntEnum):
     """The exit statuses that scripts can rely on."""

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from dray.cli.base.arguments import add_compose_load_flags
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import UsageError
+from dray.errors import UsageError
 
 if TYPE_CHECKING:
     from dray.compose.canonical.config import CanonicalProject

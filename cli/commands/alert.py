@@ -11,8 +11,8 @@ import sys
 
 from dray.cli.base.arguments import add_actions, add_format_flag, parse_duration_s
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
-from dray.errors import DrayError, ErrorCode, NotFound
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import DrayError, ErrorCode, NotFound, UsageError
 from dray.utils.utf8 import NotUtf8, decode_text
 
 EXAMPLES = {

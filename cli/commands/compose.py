@@ -21,13 +21,13 @@ from dray.cli.base.arguments import (
     parse_scale_argument,
 )
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import OutputFormat
 from dray.cli.base.targets import add_service_arguments
 from dray.cli.parser.aliases import raise_unknown_arguments
 from dray.cli.parser.builder import build_empty_parser, import_command
 from dray.cli.parser.compose_syntax import parse_compose_words
-from dray.errors import DrayError
+from dray.errors import DrayError, UsageError
 
 EXAMPLES = {
     "dray compose -f prod.yaml up -d": "deploy, and return when the containers have started",

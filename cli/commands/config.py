@@ -20,7 +20,7 @@ from dray.cli.base.arguments import (
     select_files,
 )
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import OutputFormat
 from dray.cli.workflows.compose.config_filter import (
     drop_unused_resources,
@@ -28,6 +28,7 @@ from dray.cli.workflows.compose.config_filter import (
     select_services,
     shape_for_output,
 )
+from dray.errors import UsageError
 
 if TYPE_CHECKING:
     from dray.compose import LoadRequest, Problem

@@ -12,7 +12,8 @@ from typing import Any, Final
 
 from dray.cli.base.arguments import add_actions, add_format_flag
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import UsageError
 
 EXAMPLES = {
     "dray context ls": "list the clusters that you have logged in to",

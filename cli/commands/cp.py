@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_index_flag, add_project_flags, parse_replica
+from dray.errors import UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client

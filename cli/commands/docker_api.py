@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
-from dray.errors import DrayError
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import DrayError, UsageError
 
 if TYPE_CHECKING:
     import socket

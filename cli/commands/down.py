@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_stop_flags, has_compose_meaning, read_stop_grace_s
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_project_flags, parse_services
 from dray.cli.workflows.compose.deployed_comparison import (
     includes_orphans,
@@ -19,7 +19,7 @@ from dray.cli.workflows.compose.deployed_comparison import (
 )
 from dray.cli.workflows.services.remove import remove_services_and_wait, wait_for_local_removal
 from dray.cli.workflows.services.selection import fetch_services, select_services
-from dray.errors import DrayError, NotFound
+from dray.errors import DrayError, NotFound, UsageError
 
 if TYPE_CHECKING:
     from dray.cli.workflows.storage.service_data import NodeVolume
@@ -222,7 +222,6 @@ async def _remove_project_and_wait(
 
     from dray.cli.base.connection import print_warnings
     from dray.cli.terminal.status_line import StatusLine
-    from dray.cli.views.text import pluralize
     from dray.cli.workflows.storage.cleanup import (
         find_unreachable_holders,
         has_kept_data,
@@ -231,6 +230,7 @@ async def _remove_project_and_wait(
         try_fetch_inventory,
     )
     from dray.deploy.removed import wait_until_project_gone
+    from dray.views.text import pluralize
 
     if args.volumes:
         context.warn(f"removing project {project} with its volumes from {_name_cluster(context)}")

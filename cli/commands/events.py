@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_format_flag, parse_past_time
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import (
     add_project_flags,
     note_difference_for_scripts,
     parse_target,
     select_listed_project,
 )
+from dray.errors import UsageError
 from dray.utils.terminal_text import escape_line
 
 if TYPE_CHECKING:
@@ -100,8 +101,8 @@ async def follow(args: argparse.Namespace, context: Context, project: str, last:
     """Print the events that follow a given one, a line each, until Ctrl-C."""
     from dray.cli.base.connection import open_client
     from dray.cli.views.lists import EventsView
-    from dray.cli.views.text import enum_name
     from dray.views import WatchKind
+    from dray.views.text import enum_name
 
     is_structured = not context.is_table
     is_caught_up = bool(last)

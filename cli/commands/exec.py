@@ -12,9 +12,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import UsageError
 from dray.cli.base.targets import add_index_flag, add_project_flags, parse_replica, read_variables
-from dray.errors import FailedPrecondition, NotFound
+from dray.errors import FailedPrecondition, NotFound, UsageError
 
 if TYPE_CHECKING:
     from dray.cli.base.targets import ServiceTarget

@@ -6,8 +6,9 @@ import argparse
 
 from dray.cli.base.arguments import add_format_flag
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_project_flags, parse_target
+from dray.errors import UsageError
 
 EXAMPLES = {"dray explain shop/web": "find out why web is pending, crashing or not updated"}
 

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.arguments import add_actions, add_compose_flags, select_files
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
-from dray.errors import FailedPrecondition, InvalidCompose
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import FailedPrecondition, InvalidCompose, UsageError
 
 if TYPE_CHECKING:
     from dray.host.export.project import Checkout

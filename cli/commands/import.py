@@ -15,8 +15,8 @@ from dray.cli.base.arguments import (
     add_timeout_flag,
 )
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
-from dray.errors import DrayError
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import DrayError, UsageError
 
 if TYPE_CHECKING:
     from dray.cli.workflows.swarm.importing import CompletedMigrationStep

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.base.arguments import add_actions, add_format_flag, add_wait_flags
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.ingress.dns_names import add_dns_action, run_dns_action
-from dray.errors import NotFound
+from dray.errors import NotFound, UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client

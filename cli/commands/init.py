@@ -13,16 +13,17 @@ from typing import TYPE_CHECKING
 from dray.addresses import HostPort
 from dray.cli.base.arguments import add_format_flag
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.commands.join import prepare_host_setup
 from dray.cli.workflows.nodes.flags import add_host_flags
 from dray.cli.workflows.remote.flags import add_ssh_flags
 from dray.cluster.ports import API_PORT
 from dray.contexts.store import ContextStore
-from dray.errors import AlreadyExists
+from dray.errors import AlreadyExists, UsageError
 
 if TYPE_CHECKING:
-    from dray.host.setup import CreatedCluster, HostOptions
+    from dray.host.setup import CreatedCluster
+    from dray.host.steps import HostOptions
 
 
 EXAMPLES = {

@@ -14,14 +14,15 @@ from typing import TYPE_CHECKING
 from dray.addresses import parse_host_ports
 from dray.cli.base.arguments import parse_duration_s
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.nodes.flags import DEFAULT_DOCKER_HOST, add_host_flags, add_nat_flag
 from dray.cluster.ports import API_PORT
-from dray.errors import InvalidRequest
+from dray.errors import InvalidRequest, UsageError
 
 if TYPE_CHECKING:
     from dray.host.membership import LegacyNode
-    from dray.host.setup import HostOptions, HostSetup
+    from dray.host.setup import HostSetup
+    from dray.host.steps import HostOptions
 
 
 EXAMPLES = {
@@ -112,7 +113,8 @@ def prepare_host_setup(
     from dray.cli.workflows.dev.cluster import node_name_from_hostname
     from dray.host.layout import HostLayout
     from dray.host.membership import read_cluster_membership
-    from dray.host.setup import HostOptions, HostSetup
+    from dray.host.setup import HostSetup
+    from dray.host.steps import HostOptions
     from dray.host.supervision.services import detect_service_manager
 
     layout = HostLayout()

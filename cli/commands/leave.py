@@ -251,8 +251,8 @@ def _print_cleanup_result(
     context: Context, result: CleanupResult, volumes: list[LeftVolume], facts: VolumeFacts
 ) -> None:
     """Print what was removed and what remains."""
-    from dray.cli.views.text import pluralize
     from dray.cli.workflows.nodes.departure import describe_left_volumes
+    from dray.views.text import pluralize
 
     removed = [pluralize(result.containers_removed, "container")]
     if result.volumes_removed:

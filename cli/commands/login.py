@@ -10,10 +10,10 @@ import argparse
 
 from dray.addresses import parse_host_ports
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.access.login import open_context_store, redeem_login_token
 from dray.cluster.ports import API_PORT
-from dray.errors import InvalidRequest
+from dray.errors import InvalidRequest, UsageError
 
 EXAMPLES = {"dray login 192.0.2.1 --name production": "log in; prompts for the token"}
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from dray.addresses import HostPort
 from dray.cli.base.arguments import has_compose_meaning, parse_past_time
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import (
     add_index_flag,
     add_project_flags,
@@ -27,7 +27,7 @@ from dray.cli.base.targets import (
     resolve_project,
 )
 from dray.cli.workflows.services.selection import fetch_services, list_pre_start_steps
-from dray.errors import DrayError, NotFound
+from dray.errors import DrayError, NotFound, UsageError
 from dray.utils.terminal_text import get_raw_stream
 
 if TYPE_CHECKING:

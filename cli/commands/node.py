@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.base.arguments import add_actions, add_format_flag, add_timeout_flag
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.remote.flags import add_node_add_arguments, validate_node_add_arguments
-from dray.errors import FailedPrecondition
+from dray.errors import FailedPrecondition, UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client

@@ -7,9 +7,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import ServiceTarget, add_project_flags, parse_target
-from dray.errors import FailedPrecondition, NotFound
+from dray.errors import FailedPrecondition, NotFound, UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client

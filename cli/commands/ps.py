@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.arguments import add_format_flag
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import (
     NoProjectError,
     add_project_flags,
@@ -23,7 +23,7 @@ from dray.cli.workflows.services.selection import (
     list_pre_start_steps,
     list_stopped_replicas,
 )
-from dray.errors import NotFound
+from dray.errors import NotFound, UsageError
 
 if TYPE_CHECKING:
     from dray.views import Task

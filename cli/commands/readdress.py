@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort, parse_host_port
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.confirm import ask_yes_no
 from dray.cli.workflows.nodes.flags import add_nat_flag
 from dray.cluster.ports import API_PORT
-from dray.errors import FailedPrecondition, InvalidRequest
+from dray.errors import FailedPrecondition, InvalidRequest, UsageError
 
 if TYPE_CHECKING:
     from dray.host.readdressing import ReaddressResult

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_format_flag, add_wait_flags, parse_revision
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_project_flags, parse_target, project_from_flags
+from dray.errors import UsageError
 lazy from dray.client import Write
 lazy from dray.deploy.images.previous_images import keep_reverted_images
 

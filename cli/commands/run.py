@@ -11,8 +11,7 @@ from typing import Any, Final
 
 from dray.cli.base.arguments import add_compose_flags, has_compose_meaning
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import UsageError
-from dray.errors import InvalidRequest
+from dray.errors import InvalidRequest, UsageError
 
 EXAMPLES = {
     "dray run shop/backup": "run the job backup now, and print its output",

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_format_flag, add_wait_flags
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_project_flags, are_declared, parse_target
+from dray.errors import UsageError
 
 if TYPE_CHECKING:
     from dray.views import Service

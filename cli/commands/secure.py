@@ -29,7 +29,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.commands.init import cluster_to_json, save_admin_context
     from dray.host.layout import HostLayout
     from dray.host.membership import read_legacy_node
-    from dray.host.setup import ADMIN_USER_NAME, CreatedCluster, HostOptions, HostSetup
+    from dray.host.setup import ADMIN_USER_NAME, CreatedCluster, HostSetup
+    from dray.host.steps import HostOptions
     from dray.host.supervision.services import detect_service_manager
 
     layout = HostLayout()

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_actions, add_format_flag
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import UsageError
 
 if TYPE_CHECKING:
     from dray.cli.core.storage_pruning import NodePrunePlan
@@ -79,9 +80,10 @@ def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.core.storage_pruning import plan_prune
     from dray.cli.terminal.confirm import ask_yes_no
     from dray.cli.views.storage import prune_lines
-    from dray.cli.views.text import format_size, pluralize
     from dray.cli.workflows.storage.cleanup import execute_prune_plans, fetch_needed_images
     from dray.cli.workflows.storage.inventory import fetch_inventory, report_skipped_nodes
+    from dray.units import format_size
+    from dray.views.text import pluralize
 
     async def plan(client: Client) -> tuple[list[NodePrunePlan], StorageInventory]:
         inventory = await fetch_inventory(client, args.nodes, with_sizes=True)

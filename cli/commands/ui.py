@@ -9,9 +9,10 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import CliSettings
 from dray.cli.base.targets import add_project_flags, project_from_flags
+from dray.errors import UsageError
 
 if TYPE_CHECKING:
     import asyncio

@@ -28,9 +28,9 @@ from dray.cli.base.arguments import (
     select_files,
 )
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.foreground.flags import add_attach_flags, check_attach_flags
-from dray.errors import FailedPrecondition, InvalidCompose
+from dray.errors import FailedPrecondition, InvalidCompose, UsageError
 
 if TYPE_CHECKING:
     from dray.cli.workflows.file_sync.core import WatchRule
@@ -356,9 +356,10 @@ async def _apply(
         before_write=renew if args.renew_anon_volumes else None,
     )
     # Imported only now, so that the deployment does not wait for the reporting code.
-    from dray.cli.views.changes import ChangesView, change_lines
+    from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.wait.converged import report_changes_and_wait
     from dray.cli.workflows.wait.urls import print_urls
+    from dray.views.text import change_lines
 
     show_values = getattr(args, "show_values", False)
     if args.dry_run:
@@ -472,13 +473,9 @@ async def _wait_for_orphans(
 def _print_dry_run_plan(
     context: Context, spec: ProjectSpec, reply: ApplyProjectResponse, *, show_values: bool = False
 ) -> ExitCode:
-    from dray.cli.views.changes import (
-        PlanView,
-        change_lines,
-        pending_reason_lines,
-        update_batch_lines,
-    )
+    from dray.cli.views.changes import PlanView, pending_reason_lines, update_batch_lines
     from dray.views import PlannedActionKind
+    from dray.views.text import change_lines
 
     project = spec.name
 

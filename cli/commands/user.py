@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.arguments import add_actions, add_format_flag
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
-from dray.errors import AlreadyExists, InvalidRequest, NotFound, RevisionConflict
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import AlreadyExists, InvalidRequest, NotFound, RevisionConflict, UsageError
 
 if TYPE_CHECKING:
     from dray.cli.workflows.access.tokens import CreatedToken

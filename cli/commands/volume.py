@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 from dray.cli.base.arguments import add_actions, add_format_flag
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.confirm import require_confirmation
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, Unavailable
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, Unavailable, UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -381,8 +381,8 @@ async def _back_up_volume(args: argparse.Namespace, context: Context) -> ExitCod
     import asyncio
 
     from dray.cli.base.connection import open_client
-    from dray.cli.views.text import format_size
     from dray.cli.workflows.storage.local_backups import back_up_volume
+    from dray.units import format_size
 
     path = await asyncio.to_thread(_require_nonexistent_path, args.file)
     async with open_client(context) as client:
@@ -418,13 +418,13 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
     import asyncio
 
     from dray.cli.base.connection import open_client
-    from dray.cli.views.text import format_size
     from dray.cli.workflows.storage.local_backups import (
         back_up_volume,
         check_node_supports_manifests,
         restore_volume,
         verify_backup_file,
     )
+    from dray.units import format_size
 
     path = Path(args.file)
     backup = await asyncio.to_thread(verify_backup_file, path)

@@ -20,7 +20,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Query the cluster, since the role may have changed after the login."""
-    from dray.access.authority import valid_until_unix_s, verify_issuer
+    from dray.access.authority import verify_issuer
+    from dray.access.certificate_info import valid_until_unix_s
     from dray.cli.views.access import WhoamiView
 
     reply = context.call(lambda client: client.list_users())

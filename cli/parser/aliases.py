@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NoReturn
 
-from dray.cli.base.exit_status import UsageError
 from dray.cli.parser.tree import VERBS
+from dray.errors import UsageError
 
 # Flags that `docker compose` accepts before its verb, and whether each takes a value.
 TAKES_VALUE_BY_MOVED_FLAG: Final = {

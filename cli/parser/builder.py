@@ -11,7 +11,6 @@ from collections.abc import Mapping, Sequence
 from types import ModuleType
 from typing import Any, Final, NoReturn
 
-from dray.cli.base.exit_status import UsageError
 from dray.cli.parser.aliases import join_verb_words
 from dray.cli.parser.tree import (
     PREFIXES,
@@ -20,6 +19,7 @@ from dray.cli.parser.tree import (
     VERBS,
     list_verbs_after,
 )
+from dray.errors import UsageError
 
 EXAMPLES_HEADING: Final = "examples:"
 HELP_COLUMNS_MIN: Final = 30

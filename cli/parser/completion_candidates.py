@@ -110,8 +110,8 @@ def _query_cluster[T](context: Context, query: Callable[[Client], Awaitable[T]])
 
 def _list_services(context: Context) -> list[str]:
     """Return the local Compose file's services, or else the cluster's as PROJECT/SERVICE."""
-    from dray.cli.base.exit_status import UsageError
     from dray.cli.base.targets import list_compose_file_services
+    from dray.errors import UsageError
 
     try:
         return list_compose_file_services(context)

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from dray.cli.base.exit_status import UsageError
+from dray.errors import UsageError
 
 _TRUE_WORDS: Final = ("1", "t", "T", "true", "TRUE", "True")
 _FALSE_WORDS: Final = ("0", "f", "F", "false", "FALSE", "False")

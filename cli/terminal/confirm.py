@@ -5,8 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from dray.cli.base.exit_status import UsageError
-from dray.errors import FailedPrecondition
+from dray.errors import FailedPrecondition, UsageError
 
 if TYPE_CHECKING:
     import argparse

@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import enum_name, format_age, format_timestamp, pluralize
+from dray.cli.views.text import format_age, format_timestamp
 from dray.units import format_bytes, format_cpus
 from dray.views import JoinToken, Quota, Role, User
+from dray.views.text import enum_name, pluralize
 
 if TYPE_CHECKING:
     from dray.contexts.saved_context import SavedContext

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.views.ingress import format_latency
 from dray.cli.views.log_lines import LogLineDecoder
-from dray.cli.views.text import format_size, format_timestamp
+from dray.cli.views.text import format_timestamp
+from dray.units import format_size
 
 if TYPE_CHECKING:
     from dray.names import TaskId

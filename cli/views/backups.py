@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import format_age, format_size, format_timestamp
+from dray.cli.views.text import format_age, format_timestamp
+from dray.units import format_size
 
 if TYPE_CHECKING:
     from dray.views import (

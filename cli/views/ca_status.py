@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import format_age, format_timestamp, pluralize
+from dray.cli.views.text import format_age, format_timestamp
+from dray.views.text import pluralize
 
 if TYPE_CHECKING:
     from dray.views import ClusterAuthority, GetAuthorityResponse

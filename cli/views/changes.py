@@ -8,24 +8,19 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import enum_name, pluralize
-from dray.views.text import RESTART_PATH, RESTART_TEXT, change_lines, mask_change
+from dray.views.text import (
+    RESTART_PATH,
+    RESTART_TEXT,
+    change_lines,
+    enum_name,
+    mask_change,
+    pluralize,
+)
 
 if TYPE_CHECKING:
     from dray.model import ProjectSpec
     from dray.views import PendingExplanation, PlannedAction, ServiceChange, SpecChange
 
-__all__ = [
-    "ChangesView",
-    "DiffView",
-    "PlanView",
-    "change_lines",
-    "change_summary_lines",
-    "is_replacement",
-    "pending_reason_lines",
-    "pending_to_json",
-    "update_batch_lines",
-]
 
 _UPDATE_REASONS: Final = ("new revision", "rolled back")  # as the scheduler words them
 # JSON and stored events keep the scheduler's terms.

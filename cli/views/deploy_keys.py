@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 from dray.access.identity import format_audience
 from dray.cli.views.tables import Table
-from dray.cli.views.text import enum_name, format_age, format_timestamp
+from dray.cli.views.text import format_age, format_timestamp
 from dray.views import DeployKey, OidcProvider, OidcRule
+from dray.views.text import enum_name
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,11 +8,11 @@ from dataclasses import asdict, replace
 from typing import Final
 
 from dray.cli.views.problems import problem_to_json
-from dray.cli.views.text import enum_name, format_age, format_timestamp, pluralize
+from dray.cli.views.text import format_age, format_timestamp
 from dray.cluster.problem_groups import ProblemGroup, describe_sites, group_problems
 from dray.utils.terminal_text import escape_line
 from dray.views import Diagnosis, NextAction, Problem, RecentChange, Verdict
-from dray.views.text import format_recent_change, join_truncated
+from dray.views.text import enum_name, format_recent_change, join_truncated, pluralize
 
 _LABEL_WIDTH: Final = len("  Changed: ")
 _WIDTH_MIN: Final = 40

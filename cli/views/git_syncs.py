@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import enum_name, format_age, format_timestamp
+from dray.cli.views.text import format_age, format_timestamp
+from dray.views.text import enum_name
 
 if TYPE_CHECKING:
     from dray.views import Sync

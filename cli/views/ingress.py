@@ -9,7 +9,7 @@ from typing import Final
 from dray.cli.views.certificates import certificate_to_json, describe_certificate
 from dray.cli.views.entry_nodes import EntryNodesView
 from dray.cli.views.tables import Table
-from dray.cli.views.text import format_number, format_timestamp
+from dray.cli.views.text import format_timestamp
 from dray.cluster.route_locks import is_locked
 from dray.model import IngressRoute
 from dray.views import (
@@ -19,7 +19,7 @@ from dray.views import (
     RouteStatus,
     RouteTraffic,
 )
-from dray.views.text import join_truncated
+from dray.views.text import format_number, join_truncated
 
 _NETWORKS_SHOWN_MAX: Final = 3
 

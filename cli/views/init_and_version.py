@@ -7,8 +7,9 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import enum_name, format_condition
+from dray.cli.views.text import format_condition
 from dray.model import NodeCondition
+from dray.views.text import enum_name
 
 if TYPE_CHECKING:
     from dray.views import Node, SchedulerStatus

@@ -13,22 +13,19 @@ from dray.cli.views.tasks import task_revision
 from dray.cli.views.text import (
     FAILING_STATES,
     capacity_to_json,
-    enum_name,
     format_age,
     format_condition,
     format_fault,
-    format_ports,
     format_reserved_cpu_and_memory,
-    format_slot_counts,
     format_timestamp,
     format_used_cpu_and_memory,
     list_faults,
-    pluralize,
     ports_to_json,
 )
 from dray.cluster.revisions import list_changed_files, may_have_served_traffic
 from dray.images import abbreviate_digests
 from dray.model import ContentKind, ContentRef, Event, ServiceRecord
+from dray.views.text import enum_name, format_ports, format_slot_counts, pluralize
 
 if TYPE_CHECKING:
     from dray.views import GossipMember, Node, Orphan, Project, Rollout, SlotStateCount, Task

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import enum_name, format_timestamp
+from dray.cli.views.text import format_timestamp
+from dray.views.text import enum_name
 
 if TYPE_CHECKING:
     from dray.views import RebalanceRun

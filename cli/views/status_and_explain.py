@@ -22,14 +22,9 @@ from dray.cli.views.jobs import job_lines, job_to_json
 from dray.cli.views.problems import problem_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.text import (
-    enum_name,
     format_age,
-    format_canary_requests,
     format_condition,
     format_cpu_millis,
-    format_ports,
-    format_size,
-    format_slot_counts,
     format_timestamp,
     rollout_to_json,
 )
@@ -38,12 +33,17 @@ from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS, describe_interruption
 from dray.cluster.problem_groups import group_problems
 from dray.cluster.problem_kinds import ProblemKind
 from dray.model import ONLY_BY_HAND, AttemptReport, PublishMode
+from dray.units import format_size
 from dray.views import Diagnosis, Problem, RolloutState, SlotState, Verdict
 from dray.views.text import (
     CRASH_LOOP_LABEL,
+    enum_name,
+    format_canary_requests,
     format_last_output,
     format_number,
+    format_ports,
     format_replica_counts,
+    format_slot_counts,
     join_truncated,
     pluralize,
 )

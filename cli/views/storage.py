@@ -15,11 +15,13 @@ from dray.cli.core.storage_pruning import (
 )
 from dray.cli.views.backups import format_protection, protection_to_json
 from dray.cli.views.tables import Table
-from dray.cli.views.text import format_age, format_size, format_timestamp, pluralize
+from dray.cli.views.text import format_age, format_timestamp
 from dray.cli.views.volume_replicas import format_replication, replication_to_json
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.images import abbreviate_digests
+from dray.units import format_size
 from dray.views import StorageAnswer, StoredImage, StoredVolume
+from dray.views.text import pluralize
 
 NODE_NAMES_SHOWN_MAX: Final = 3
 SHORT_ID_LENGTH: Final = 12  # characters, as Docker shows

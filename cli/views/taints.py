@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import enum_name
 from dray.views import PlannedAction, PlannedActionKind
+from dray.views.text import enum_name
 
 if TYPE_CHECKING:
     from dray.model import SlotKey, Taint

@@ -6,17 +6,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dray.images import abbreviate_digests
-lazy from dray.cli.views.tables import Table
-lazy from dray.cli.views.text import (
+from dray.cli.views.text import (
     FAILING_STATES,
-    enum_name,
     format_age,
-    format_ports,
     format_timestamp,
     ports_to_json,
     task_state_label,
 )
+from dray.images import abbreviate_digests
+from dray.views.text import enum_name, format_ports
+lazy from dray.cli.views.tables import Table
 lazy from dray.cluster.crash_loops import describe_interruption, restart_count
 
 if TYPE_CHECKING:

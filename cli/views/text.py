@@ -10,45 +10,12 @@ from dray.units import format_size
 from dray.views.text import (
     CRASH_LOOP_LABEL,
     enum_name,
-    format_canary_requests,
-    format_number,
-    format_ports,
-    format_replica_counts,
-    format_slot_counts,
-    pluralize,
 )
 
 if TYPE_CHECKING:
     from dray.model import NodeCapacity, NodeCondition, NodeUsage, PublishedPort
     from dray.views import Node, Rollout, Task
 
-__all__ = [
-    "CRASH_LOOP_LABEL",
-    "FAILING_STATES",
-    "capacity_to_json",
-    "enum_name",
-    "format_age",
-    "format_canary_requests",
-    "format_condition",
-    "format_cpu_millis",
-    "format_fault",
-    "format_number",
-    "format_ports",
-    "format_replica_counts",
-    "format_reserved",
-    "format_reserved_cpu_and_memory",
-    "format_size",
-    "format_slot_counts",
-    "format_timestamp",
-    "format_used_cpu_and_memory",
-    "get_current_usage",
-    "is_connected",
-    "list_faults",
-    "pluralize",
-    "ports_to_json",
-    "rollout_to_json",
-    "task_state_label",
-]
 
 FAILING_STATES: Final = frozenset({"FAILED", "UNHEALTHY", "UNKNOWN"})  # names of `SlotState`
 # JSON keeps the names on the left; the others, such as `disk_full`, explain themselves.

@@ -9,19 +9,18 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import (
-    enum_name,
     format_age,
     format_condition,
     format_cpu_millis,
     format_fault,
-    format_number,
     format_reserved,
-    format_size,
     get_current_usage,
     list_faults,
     task_state_label,
 )
+from dray.units import format_size
 from dray.views import SlotState
+from dray.views.text import enum_name, format_number
 
 if TYPE_CHECKING:
     from dray.model import SlotKey

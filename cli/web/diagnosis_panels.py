@@ -12,7 +12,6 @@ from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.cli.views.diagnosis import derive_diagnosis, describe_site_states, describe_verdict
 from dray.cli.views.status_and_explain import ExplainView
-from dray.cli.views.text import format_replica_counts, pluralize
 from dray.cli.web.panel_values import ACTION_PROJECTS, Values, get_objects
 from dray.cli.web.parameters import Selection
 from dray.cli.web.table_rows import ROWS_MAX
@@ -20,6 +19,7 @@ from dray.cluster.problem_groups import group_problems
 from dray.errors import DrayError, Unavailable
 from dray.model import NodeCondition
 from dray.views import Diagnosis, ListProblemsResponse, Problem, Verdict
+from dray.views.text import format_replica_counts, pluralize
 
 OVERVIEW_PROBLEMS_MAX: Final = 3  # the nodes and projects are below them
 SERVICE_PROBLEMS_MAX: Final = 10

@@ -20,7 +20,7 @@ from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.cli.views.backups import format_protection
-from dray.cli.views.text import format_age, format_cpu_millis, format_size, get_current_usage
+from dray.cli.views.text import format_age, format_cpu_millis, get_current_usage
 from dray.cli.views.volume_replicas import format_replication
 from dray.cli.web.diagnosis_panels import fetch_current_problems
 from dray.cli.web.panel_values import Values, get_objects
@@ -29,6 +29,7 @@ from dray.cli.web.service_urls import list_addresses
 from dray.cli.web.table_rows import list_objects, rank_tone
 from dray.cli.workflows.storage.inventory import fetch_replicated_volumes
 from dray.model import ServiceRecord
+from dray.units import format_size
 from dray.views import Node, ProtectedVolume, ReplicatedVolume, Service
 
 OVERVIEW_ROWS_MAX: Final = 6  # of each panel; its heading links to the whole list

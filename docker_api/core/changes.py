@@ -8,11 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dray.docker_api.core.names import (
-    STACK_LABEL,
-    STANDALONE_SERVICES_PROJECT,
-    get_user_labels,
-)
+from dray.docker_api.core.names import STACK_LABEL, get_user_labels
 from dray.docker_api.core.values import (
     Json,
     get_object,
@@ -32,6 +28,7 @@ from dray.model import (
     SecretSpec,
     string_map,
 )
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
 _TOKEN_FIELDS: Final = ("identitytoken", "registrytoken")
 

@@ -12,18 +12,7 @@ from typing import Final
 
 from dray.docker_api.core.values import Json, derive_object_id, get_string_map
 from dray.model import ConfigSpec, NetworkSpec, ProjectSpec, SecretSpec, StringMap, VolumeSpec
-from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, swarm_service_id, swarm_service_name
-
-__all__ = [
-    "IMAGE_LABEL",
-    "STACK_LABEL",
-    "STANDALONE_SERVICES_PROJECT",
-    "ProjectResources",
-    "add_stack_label",
-    "index_resource_names",
-    "swarm_service_id",
-    "swarm_service_name",
-]
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
 STACK_LABEL: Final = "com.docker.stack.namespace"
 IMAGE_LABEL: Final = "com.docker.stack.image"

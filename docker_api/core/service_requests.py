@@ -16,7 +16,7 @@ from dray.docker_api.core.compose_conversion import (
     ResourceNamesBySection,
     get_job_concurrency_and_completions,
 )
-from dray.docker_api.core.names import STANDALONE_SERVICES_PROJECT, ProjectResources
+from dray.docker_api.core.names import ProjectResources
 from dray.docker_api.core.original_format import ORIGINAL_FORMAT_LABEL, record_original_format
 from dray.docker_api.core.values import Json, get_integer, get_object, get_objects, get_string
 from dray.errors import InvalidRequest
@@ -28,6 +28,7 @@ from dray.model import (
     ServiceSpec,
     string_map,
 )
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
 _GENERATED_FILE_PATH: Final = "/request.yaml"
 _REPORTED_PROBLEMS_MAX: Final = 5

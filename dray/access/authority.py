@@ -24,13 +24,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from dray.access.certificate_info import (
     NOT_BEFORE_BACKDATE_S,
-    SERVER_RENEWAL_INTERVAL_S,
-    Validity,
     common_name,
-    read_ca_ids,
-    read_issuer_id,
     read_validity,
-    valid_until_unix_s,
 )
 from dray.access.identity import (
     CA_ORGANIZATION_NAME,
@@ -40,29 +35,6 @@ from dray.access.identity import (
 )
 from dray.addresses import is_ip
 from dray.errors import InvalidRequest
-
-__all__ = [
-    "CA_VALIDITY_S",
-    "CERTIFICATE_VALIDITY_S",
-    "SERVER_RENEWAL_INTERVAL_S",
-    "CertificateAuthority",
-    "PrivateKey",
-    "PublicKey",
-    "Validity",
-    "VerifiedCertificate",
-    "create_csr",
-    "create_trust_anchor",
-    "encode_compressed_public_key",
-    "generate_private_key",
-    "get_ca_subject_name",
-    "is_issued_for_key",
-    "private_key_to_pem",
-    "read_ca_ids",
-    "read_issuer_id",
-    "read_validity",
-    "valid_until_unix_s",
-    "verify_issuer",
-]
 
 PrivateKey = ec.EllipticCurvePrivateKey
 PublicKey = ec.EllipticCurvePublicKey

@@ -27,7 +27,8 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from dray.access.authority import CertificateAuthority, read_ca_ids
+from dray.access.authority import CertificateAuthority
+from dray.access.certificate_info import read_ca_ids
 from dray.errors import InvalidRequest
 from dray.utils.atomic_files import write_file
 

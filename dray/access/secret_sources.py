@@ -20,13 +20,10 @@ from dray.errors import DrayError, FailedPrecondition, NotFound
 lazy from dray.compose.parse.sops import (
     SopsFormat,
     detect_format,
-    is_encrypted,
     normalize_file,
     restrict_key_types,
 )
 lazy from dray.utils.programs import OutputTooLarge, ProgramResult, run_program
-
-__all__ = ["SecretSources", "is_encrypted"]
 
 USER_TIMEOUT_S: Final = 120.0  # leaves time to type a passphrase or touch a hardware key
 SERVER_TIMEOUT_S: Final = 10.0

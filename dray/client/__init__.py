@@ -3,8 +3,9 @@
 from typing import TYPE_CHECKING
 
 from dray.client.channels import ClientLimits
-from dray.client.client import Client, Write
+from dray.client.client import Client
 from dray.client.streams import ExecSession
+from dray.client.unary import Write
 
 if TYPE_CHECKING:
     from dray.client.sync import SyncClient, SyncExecSession

@@ -29,8 +29,9 @@ from dray.errors import (
     Unavailable,
     Unimplemented,
 )
-from dray.retry import Backoff, retry
+from dray.retry import retry
 from dray.tls import Tls, client_channel
+from dray.utils.backoff import Backoff
 from dray.utils.polling import poll
 
 _RPC_PATH_PREFIX: Final = "/dray.api.v1.ClusterService/"

@@ -44,8 +44,6 @@ if TYPE_CHECKING:
         Taint,
     )
 
-__all__ = ["Client", "Write"]
-
 _COMPOSE_EXTRA_TIMEOUT_S: Final = 390.0  # to load files and pull images
 
 

@@ -21,7 +21,7 @@ from dray.client.base import ClientCore
 from dray.client.channels import to_dray_error
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
-from dray.retry import Backoff
+from dray.utils.backoff import Backoff
 
 _RECONNECT_BACKOFF: Final = Backoff(first_s=0.05, max_s=2.0)
 _FAILURES_MAX: Final = 30  # consecutive failures of a watch, about 50 s

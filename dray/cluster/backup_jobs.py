@@ -11,26 +11,6 @@ from dray.views.backups import BackupCredentials
 from dray.views.protected_volumes import TransferProgress
 from dray.views.streams import VolumeTarget
 
-__all__ = [
-    "BackupHook",
-    "BackupJob",
-    "BackupReport",
-    "BackupSource",
-    "ExpiryJob",
-    "FileBackupJob",
-    "RepositoryDirectory",
-    "RepositorySetup",
-    "SavedSnapshot",
-    "SnapshotQuery",
-    "StoredSnapshot",
-    "TunnelConnection",
-    "TunnelData",
-    "VerificationJob",
-    "VerifiedSource",
-    "VolumeBackupJob",
-    "VolumeRestoreJob",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class RepositorySetup:

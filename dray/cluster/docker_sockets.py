@@ -12,17 +12,6 @@ from typing import Final
 
 from dray.model import ContainerSpec, Mount, MountKind
 
-__all__ = [
-    "ALL_CALLS",
-    "QUESTIONS",
-    "Access",
-    "ClusterSockets",
-    "access_of",
-    "is_socket_mount",
-    "reaches_docker",
-    "with_cluster",
-]
-
 ALL_CALLS: Final = "docker.sock"
 QUESTIONS: Final = "docker-questions.sock"
 """File names of the full-access and read-only sockets in the node's runtime directory."""

@@ -4,7 +4,5 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["ETCD_FOLDER", "OWN_FOLDER"]
-
 ETCD_FOLDER: Final = "/var/lib/etcd"  # of Debian's package, and of most guides
 OWN_FOLDER: Final = "/var/lib/dray/manager/etcd"  # managed etcd

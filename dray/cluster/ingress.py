@@ -31,30 +31,6 @@ from dray.model import (
     string_map,
 )
 
-__all__ = [
-    "ACME_URL",
-    "CONFIG",
-    "EAB_SECRET",
-    "FALLBACK_IMAGE",
-    "FOLDER",
-    "IMAGE",
-    "NODE_LABEL",
-    "ON_DEMAND",
-    "PROXY",
-    "PROXY_PORTS",
-    "REQUESTS",
-    "SOCKET",
-    "Acme",
-    "ProxyOptions",
-    "acme_of",
-    "is_public",
-    "is_staging",
-    "logs_requests",
-    "proxy_options_of",
-    "proxy_project",
-    "with_ports_of_proxy",
-]
-
 PROXY: Final = ServiceKey("dray-ingress", "caddy")
 IMAGE: Final = "caddy:2.11.9"  # the version that tests/upstream runs
 FALLBACK_IMAGE: Final = IMAGE.rpartition(".")[0]  # not every release of Caddy gets an image

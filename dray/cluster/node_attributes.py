@@ -10,18 +10,6 @@ import ipaddress
 from collections.abc import Mapping
 from typing import Final, TypeAlias
 
-__all__ = [
-    "ARCHITECTURES",
-    "ENGINE_LABELS",
-    "NODE_ATTRIBUTES",
-    "NODE_LABELS",
-    "Subnet",
-    "architecture_of",
-    "attribute_name",
-    "is_within",
-    "subnet_of",
-]
-
 Subnet: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 NODE_LABELS: Final = "node.labels."

@@ -9,17 +9,7 @@ from typing import Final, TypeAlias
 
 from dray.addresses import HostPort
 from dray.cluster.port_reports import PortReport
-from dray.cluster.relay_messages import (
-    BundleArchive,
-    DaemonLogsQuery,
-    LayerQuery,
-    MembersQuery,
-    MetricsQuery,
-    OpenRelay,
-    ProjectImageRequest,
-    RebootOrder,
-    TaskImageTarget,
-)
+from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport
 from dray.model import (
     Assignment,
@@ -52,68 +42,6 @@ from dray.views.directories import HostPathReport
 from dray.views.entry import EntryConfig, EntryReport, FloatingReport
 from dray.views.nodes import Orphan
 from dray.views.storage import SecondServer
-
-__all__ = [
-    "GRANT_S",
-    "REBOOTED_REASON",
-    "AssignmentPush",
-    "AssignmentResult",
-    "AssignmentUnchanged",
-    "AttemptReports",
-    "BundleArchive",
-    "ContainerConflict",
-    "DaemonLogsQuery",
-    "DamagedObject",
-    "Down",
-    "EncryptionReport",
-    "EvidenceReport",
-    "FaultReport",
-    "Goodbye",
-    "GoodbyeKind",
-    "Grant",
-    "GrantClaim",
-    "GrantReply",
-    "GrantRequest",
-    "Hello",
-    "IngressCertificate",
-    "IngressConfig",
-    "IngressReport",
-    "IngressTarget",
-    "KeptVolumeReport",
-    "LayerDatabase",
-    "LayerQuery",
-    "LayerReport",
-    "LoadedRoutes",
-    "MembersQuery",
-    "MetricsQuery",
-    "MissingCapabilities",
-    "NodeConfig",
-    "NodeVolume",
-    "NotLeader",
-    "OpenRelay",
-    "OrphanReport",
-    "Ping",
-    "Pong",
-    "ProjectImageRequest",
-    "PullProgress",
-    "RebootOrder",
-    "Refused",
-    "RefusedReason",
-    "Rejoin",
-    "ReleaseVolumes",
-    "RemoveOrphans",
-    "RemoveVolumes",
-    "RequestReport",
-    "Resync",
-    "SpecPush",
-    "TaskImageTarget",
-    "TaskLayer",
-    "Up",
-    "UsageReport",
-    "VolumeReport",
-    "WebServerConfig",
-    "Welcome",
-]
 
 
 class GoodbyeKind(enum.Enum):

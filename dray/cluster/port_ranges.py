@@ -14,18 +14,6 @@ from typing import Final
 
 from dray.model import PublishedPort, PublishMode
 
-__all__ = [
-    "INGRESS_ENTRIES_MAX",
-    "LONG_RANGES_MAX",
-    "SHORT_RANGE_PORTS_MAX",
-    "SINGLE_PORTS_MAX",
-    "expand_ports",
-    "expand_short_ranges",
-    "is_long_range",
-    "merge_ports",
-    "normalize_ports",
-]
-
 INGRESS_ENTRIES_MAX: Final = 256
 """Ports and ranges of one service in ingress mode, which gossip carries."""
 SINGLE_PORTS_MAX: Final = 4_096

@@ -10,8 +10,6 @@ from dataclasses import dataclass
 from dray.cluster.port_ranges import normalize_ports
 from dray.model import PublishedPort, PublishMode, ServiceKey
 
-__all__ = ["PortQuery", "PortRefusal", "PortReport", "ServicePorts", "digest_ports"]
-
 
 @dataclass(frozen=True, slots=True)
 class PortRefusal:

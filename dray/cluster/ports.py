@@ -4,23 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = [
-    "API_PORT",
-    "DAEMON_PORTS",
-    "GOSSIP_PORT",
-    "LEASE_PORT",
-    "METRICS_ENDPOINT_PORT",
-    "NODE_METRICS_PORT",
-    "NODE_TCP_PORTS",
-    "NODE_UDP_PORTS",
-    "PATH_PROBE_PORTS",
-    "PEER_PORT",
-    "SCHEDULER_METRICS_PORT",
-    "STORE_PORT",
-    "TUNNEL_PORT",
-    "WIREGUARD_PORTS",
-]
-
 API_PORT: Final = 7400
 GOSSIP_PORT: Final = 7401
 SCHEDULER_METRICS_PORT: Final = 7402

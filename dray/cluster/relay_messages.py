@@ -22,18 +22,6 @@ from dray.views.streams import CopyOptions, DnsQuery, PortTarget
 from dray.views.takeovers import ComposeCommand
 from dray.views.usage import UsageQuery
 
-__all__ = [
-    "BundleArchive",
-    "DaemonLogsQuery",
-    "LayerQuery",
-    "MembersQuery",
-    "MetricsQuery",
-    "OpenRelay",
-    "ProjectImageRequest",
-    "RebootOrder",
-    "TaskImageTarget",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class MetricsQuery:
@@ -164,8 +152,6 @@ class OpenRelay:
             is here.
         send_bundle: Send such a bundle; NOT_FOUND: it is not here.
         tunnel_connection: Carry what both sides of a backup job's connection send.
-        transfer: The relay's `archive` pieces are for or from another node. None: they are the
-            leader's.
         inspect_data: Report what some volumes and host paths contain.
         directory: Work on a local directory of a project.
         reboot_host: Reboot the host; FAILED_PRECONDITION: it cannot.
@@ -173,6 +159,8 @@ class OpenRelay:
         inspect_layer: Look for databases in a task's container, outside its mounts.
         check_address: Check a new floating address; NOT_FOUND: it is on another network;
             ALREADY_EXISTS: in use.
+        transfer: The relay's `archive` pieces are for or from another node. None: they are the
+            leader's.
     """
 
     relay_id: bytes = b""
@@ -201,10 +189,10 @@ class OpenRelay:
     store_bundle: BundleArchive | None = None
     send_bundle: BundleArchive | None = None
     tunnel_connection: TunnelConnection | None = None
-    transfer: TransferGrant | None = None
     inspect_data: DataQuery | None = None
     directory: DirectoryCommand | None = None
     reboot_host: RebootOrder | None = None
     compose: ComposeCommand | None = None
     inspect_layer: LayerQuery | None = None
     check_address: FloatingAddress | None = None
+    transfer: TransferGrant | None = None

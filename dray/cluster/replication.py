@@ -12,25 +12,6 @@ from dray.cluster.transfers import TransferGrant
 from dray.model import VolumeSpec
 from dray.names import NodeId
 
-__all__ = [
-    "REVOCATION_SILENCE_S",
-    "WRITE_LEASE_S",
-    "CopyProgress",
-    "HeldLeases",
-    "LeaseAssignment",
-    "LeaseState",
-    "PoolSnapshot",
-    "PoolVolume",
-    "ReplicaAction",
-    "ReplicaCommand",
-    "ReplicaReport",
-    "ReplicaSession",
-    "ReplicaVolume",
-    "StandingGrant",
-    "WitnessAddress",
-    "WriteLease",
-]
-
 
 class ReplicaAction(enum.Enum):
     """What a `ReplicaCommand` does."""

@@ -8,15 +8,6 @@ from typing import Final
 
 from dray.names import NodeId
 
-__all__ = [
-    "BROKEN_PATH_KEY",
-    "GRANT_ID_BYTES",
-    "TRANSFER_PREFIX",
-    "TransferGrant",
-    "TransferReport",
-    "TransferRoute",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class TransferGrant:

@@ -6,8 +6,6 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-__all__ = ["UpgradeOrder", "UpgradeReport", "UpgradeStep"]
-
 
 class UpgradeStep(enum.Enum):
     """What a node does for an upgrade."""

@@ -9,12 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlencode
 
-from dray.access.authority import (
-    create_csr,
-    generate_private_key,
-    private_key_to_pem,
-    valid_until_unix_s,
-)
+from dray.access.authority import create_csr, generate_private_key, private_key_to_pem
+from dray.access.certificate_info import valid_until_unix_s
 from dray.access.deploy_key import DeployCredential
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME
 from dray.access.tls_probe import ProbeResult, probe_scheduler
@@ -22,8 +18,9 @@ from dray.addresses import HostPort
 from dray.client import Client
 from dray.clock import Clock, SystemClock
 from dray.errors import DrayError, FailedPrecondition, PermissionDenied, Unavailable
-from dray.retry import Backoff, retry
+from dray.retry import retry
 from dray.tls import Tls
+from dray.utils.backoff import Backoff
 from dray.utils.json_download import download_json
 
 _REUSE_S: Final = 60.0  # later connections log in again, and so follow a CA rotation

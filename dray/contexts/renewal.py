@@ -92,7 +92,8 @@ async def renew_context_certificate(
     """
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-    from dray.access.authority import PrivateKey, create_csr, valid_until_unix_s
+    from dray.access.authority import PrivateKey, create_csr
+    from dray.access.certificate_info import valid_until_unix_s
 
     key = load_pem_private_key(await asyncio.to_thread(saved.key_path.read_bytes), None)
     assert isinstance(key, PrivateKey), "a key that `dray login` did not make"

@@ -13,18 +13,9 @@ from typing import Final, get_args
 
 from dray.api.v1 import backup_pb2, node_pb2
 from dray.cluster.node_messages import AssignmentPush, Down, Up
-from dray.convert.codec import OneofConverter, from_bytes, from_proto, parse, register, to_bytes
+from dray.convert.codec import OneofConverter, from_proto, parse, register, to_bytes
 from dray.model import ProjectParts, TaskSpecEntry
 from dray.views import LogLine
-
-__all__ = [
-    "LEADER_TO_NODE_CONVERTER",
-    "NODE_TO_LEADER_CONVERTER",
-    "digest_assignment",
-    "from_bytes",
-    "log_lines_from_bytes",
-    "to_bytes",
-]
 
 register(node_pb2.DESCRIPTOR)
 register(backup_pb2.DESCRIPTOR)

@@ -6,8 +6,6 @@ import contextlib
 import ctypes
 from typing import Final
 
-__all__ = ["limit_heaps", "trim_heaps"]
-
 MALLOPT_ARENA_MAX_OPTION: Final = -8  # of glibc's malloc.h
 MALLOC_ARENAS_MAX: Final = 2
 

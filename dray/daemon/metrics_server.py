@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     from prometheus_client.registry import Collector
 
-__all__ = ["MetricsServer"]
 
 LISTEN_BACKLOG: Final = 5  # connections that are not accepted yet
 STOP_TIMEOUT_S: Final = 5.0

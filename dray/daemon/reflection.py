@@ -10,8 +10,6 @@ from typing import Any, Final
 
 import grpc
 
-__all__ = ["REFLECTION", "LateReflection"]
-
 REFLECTION: Final = "grpc.reflection.v1alpha.ServerReflection"
 
 

@@ -24,7 +24,7 @@ from typing import Any, Final
 from dray.clock import Clock
 from dray.daemon.log import Logger, bind_log_fields
 from dray.errors import DrayError, InternalError, Unavailable
-from dray.retry import Backoff
+from dray.utils.backoff import Backoff
 from dray.utils.timeouts import cancel_and_wait
 
 LOOPS_MAX: Final = 64  # per daemon; loops are few and named, not one per object

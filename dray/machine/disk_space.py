@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["free_bytes_min"]
-
 REQUIRED_FREE_FRACTION: Final = 0.05
 REQUIRED_FREE_BYTES_CAP: Final = 2 * 1024**3  # enough on a large disk, where 5 % is much more
 

@@ -8,12 +8,6 @@ from typing import Final
 
 from dray.cluster.etcd_directories import ETCD_FOLDER, OWN_FOLDER
 
-__all__ = [
-    "ETCD_FREE_BYTES_MIN",
-    "full_etcd_disk",
-    "is_etcd_disk_full",
-]
-
 ETCD_FREE_BYTES_MIN: Final = 64_000_000  # etcd preallocates this much for its next WAL segment
 
 

@@ -21,7 +21,7 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.cluster.upgrade_rules import LOG_TAIL_CHARS_MAX, PROBLEM_CHARS_MAX
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
-from dray.convert.node_messages import from_bytes, to_bytes
+from dray.convert.codec import from_bytes, to_bytes
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.utils.atomic_files import write_file
 from dray.utils.programs import run_program

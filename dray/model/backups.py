@@ -9,8 +9,6 @@ from dray.model.container import Hook, MountKind
 from dray.model.extensions import ONLY_BY_HAND
 from dray.model.service import JOB_KINDS, ServiceSpec
 
-__all__ = ["BackupPolicy"]
-
 
 @dataclass(frozen=True, slots=True)
 class BackupPolicy:

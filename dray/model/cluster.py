@@ -6,21 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.model.encryption import NetworkEncryption
-from dray.model.events import Event, EventKind, EventLevel
-from dray.model.revisions import RevisionOutcome, ServiceRecord, SocketUser
 from dray.names import ClusterId
-
-__all__ = [
-    "ClusterLimits",
-    "ClusterRecord",
-    "Event",
-    "EventKind",
-    "EventLevel",
-    "GossipKey",
-    "RevisionOutcome",
-    "ServiceRecord",
-    "SocketUser",
-]
 
 _ZONE_FAILOVER_DELAY_DEFAULT_S: Final = 120.0  # outlasts a router's restart
 

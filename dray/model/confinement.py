@@ -6,8 +6,6 @@ from dataclasses import dataclass
 
 from dray.model.resources import ContainerLimits
 
-__all__ = ["Confinement"]
-
 
 @dataclass(frozen=True, slots=True)
 class Confinement:

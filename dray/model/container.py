@@ -13,27 +13,6 @@ from dataclasses import dataclass
 from dray.model.resources import DeviceMapping, ResourceLimits
 from dray.model.values import StringMap
 
-__all__ = [
-    "BindOptions",
-    "ContainerSpec",
-    "CredentialSpec",
-    "EnvVar",
-    "FileMount",
-    "Healthcheck",
-    "HealthcheckKind",
-    "Hook",
-    "ImageOptions",
-    "ImagePin",
-    "Logging",
-    "Mount",
-    "MountKind",
-    "PullPolicy",
-    "Security",
-    "ServerDirectory",
-    "TmpfsOptions",
-    "VolumeOptions",
-]
-
 
 class PullPolicy(enum.Enum):
     """When the node pulls the image (`pull_policy`)."""

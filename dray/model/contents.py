@@ -5,8 +5,6 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-__all__ = ["ContentKind", "ContentRef"]
-
 
 class ContentKind(enum.Enum):
     """What a piece of content is for."""

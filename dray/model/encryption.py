@@ -6,8 +6,6 @@ import enum
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["NO_KEY", "EncryptionPhase", "NetworkEncryption"]
-
 NO_KEY: Final = 0
 """The key number that stands for unencrypted traffic."""
 

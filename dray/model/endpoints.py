@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from dray.model.task import Epoch, Health, SlotKey
 from dray.names import TaskId
 
-__all__ = ["Endpoint", "EndpointPort"]
-
 
 @dataclass(frozen=True, slots=True)
 class EndpointPort:

@@ -7,8 +7,6 @@ from dataclasses import dataclass
 
 from dray.model.values import StringMap
 
-__all__ = ["Event", "EventKind", "EventLevel"]
-
 
 class EventLevel(enum.Enum):
     """The severity of an event."""

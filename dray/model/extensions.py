@@ -8,30 +8,6 @@ from typing import Final
 
 from dray.model.ingress import IngressRoute
 
-__all__ = [
-    "FAILOVER_DELAY_MAX_S",
-    "ONLY_BY_HAND",
-    "Affinity",
-    "AffinityTarget",
-    "Autoscale",
-    "Canary",
-    "JobRun",
-    "MissedTicks",
-    "Overlap",
-    "PackingPolicy",
-    "PrometheusTarget",
-    "QueueTarget",
-    "RebalanceMode",
-    "RestartAction",
-    "ServiceExtensions",
-    "SessionAffinity",
-    "SetOptions",
-    "TaintEffect",
-    "Toleration",
-    "UnhealthyAction",
-    "VolumeLoss",
-]
-
 
 class PackingPolicy(enum.Enum):
     """Whether placement fills nodes one after another or uses all of them evenly."""

@@ -16,20 +16,6 @@ from dray.model.ports import PublishedPort
 from dray.model.task import ServiceKey, ServiceRevision
 from dray.names import NodeId
 
-__all__ = [
-    "ENDPOINTS_MAX",
-    "FACTS_BYTES_MAX",
-    "MEMBERS_MAX",
-    "EndpointView",
-    "Fact",
-    "FactKey",
-    "FactVersion",
-    "FactView",
-    "Member",
-    "NodeEndpoints",
-    "ServiceFacts",
-]
-
 FACTS_BYTES_MAX: Final = 65_536  # of all facts of one node; older releases receive no more
 MEMBERS_MAX: Final = 1_000  # nodes that gossip is built and measured for
 ENDPOINTS_MAX: Final = 50_000  # endpoints in the cluster that it is built and measured for

@@ -11,15 +11,6 @@ from dray.model.task import ServiceKey
 from dray.model.values import StringMap
 from dray.names import TaskId
 
-__all__ = [
-    "DURATIONS_S",
-    "ForwardAuth",
-    "IngressRoute",
-    "IngressScheme",
-    "RequestCounts",
-    "RouteRequests",
-]
-
 DURATIONS_S: Final = (
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, math.inf,
 )  # fmt: skip

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import enum
 
-__all__ = ["MemberState", "ReachKind"]
-
 
 class MemberState(enum.Enum):
     """The state of a member in the gossip protocol."""

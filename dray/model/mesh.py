@@ -6,8 +6,6 @@ from dataclasses import dataclass
 
 from dray.names import NodeId
 
-__all__ = ["MeshEntry", "MeshPeer", "NodePaths", "WireGuardKey"]
-
 
 @dataclass(frozen=True, slots=True)
 class WireGuardKey:

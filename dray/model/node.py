@@ -17,21 +17,6 @@ from dray.model.values import StringMap
 from dray.names import ClusterId, NodeId, TaskId
 from dray.wire_versions import WireMinor
 
-__all__ = [
-    "UNPUBLISHED",
-    "Availability",
-    "Fault",
-    "FaultKind",
-    "MemoryKill",
-    "NodeCondition",
-    "NodeInfo",
-    "NodeRecord",
-    "NodeUsage",
-    "Platform",
-    "Taint",
-    "WitnessEvidence",
-]
-
 
 class Availability(enum.Enum):
     """The scheduling availability that the operator set for a node."""

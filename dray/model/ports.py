@@ -5,8 +5,6 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-__all__ = ["PortProtocol", "PublishMode", "PublishedPort"]
-
 
 class PortProtocol(enum.Enum):
     """Transport of a port."""

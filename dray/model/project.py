@@ -11,21 +11,6 @@ from dray.model.extensions import PackingPolicy
 from dray.model.service import ServiceSpec
 from dray.model.values import StringMap
 
-__all__ = [
-    "ConfigSpec",
-    "IpamPool",
-    "LocalDirectory",
-    "NetworkSpec",
-    "ProjectSource",
-    "ProjectSpec",
-    "SecretSpec",
-    "VolumeSpec",
-    "has_data",
-    "is_everywhere",
-    "is_in_engine",
-    "keeps_data",
-]
-
 # Paths that exist on every host.
 _SYSTEM_PATHS: Final = frozenset(
     {

@@ -11,23 +11,6 @@ from typing import Final
 
 from dray.model.values import StringMap
 
-__all__ = [
-    "GPU_MILLIS_WHOLE",
-    "BlkioDeviceRate",
-    "BlkioLimits",
-    "ContainerLimits",
-    "DeviceMapping",
-    "DeviceRequest",
-    "GenericResource",
-    "Gpu",
-    "GpuRequest",
-    "NetworkMount",
-    "NodeCapacity",
-    "ResourceLimits",
-    "ResourceReservations",
-    "Ulimit",
-]
-
 GPU_MILLIS_WHOLE: Final = 1000  # a GPU is shared in thousandths
 _MIN_CPU_MILLIS_AND_MEMORY_BYTES: Final = (100, 200 * 1024**2)
 

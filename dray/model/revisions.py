@@ -18,9 +18,6 @@ if TYPE_CHECKING:
     from dray.model.state import TaskSpecEntry
 
 
-__all__ = ["RevisionOutcome", "ServiceRecord", "SocketUser"]
-
-
 class RevisionOutcome(enum.Enum):
     """Whether a revision of a service served."""
 

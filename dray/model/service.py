@@ -18,31 +18,6 @@ from dray.model.ports import PublishedPort
 from dray.model.resources import ResourceReservations
 from dray.model.values import StringMap
 
-__all__ = [
-    "GLOBAL_KINDS",
-    "JOB_KINDS",
-    "ConstraintOp",
-    "Dependency",
-    "DependencyCondition",
-    "EndpointMode",
-    "FailureAction",
-    "Link",
-    "LocalPath",
-    "LocalPlace",
-    "NetworkAttachment",
-    "NetworkMode",
-    "Placement",
-    "PlacementConstraint",
-    "RestartCondition",
-    "RestartPolicy",
-    "ServiceMode",
-    "ServiceModeKind",
-    "ServiceSpec",
-    "TaskTemplate",
-    "UpdateOrder",
-    "UpdatePolicy",
-]
-
 
 class ServiceModeKind(enum.Enum):
     """How the tasks of a service are counted (`deploy.mode`)."""

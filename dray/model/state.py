@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dray.model.confinement import Confinement
-from dray.model.contents import ContentKind, ContentRef
+from dray.model.contents import ContentRef
 from dray.model.extensions import UnhealthyAction
 from dray.model.ports import PublishedPort
 from dray.model.project import NetworkSpec, VolumeSpec
@@ -26,19 +26,6 @@ from dray.model.task import (
 )
 from dray.model.values import StringMap
 from dray.names import ClusterId, NodeId, TaskId
-
-__all__ = [
-    "Assignment",
-    "Confinement",
-    "ContentKind",
-    "ContentRef",
-    "MemberService",
-    "ProjectParts",
-    "ServiceAddress",
-    "TaskAssignment",
-    "TaskSpecEntry",
-    "TrafficShare",
-]
 
 
 @dataclass(frozen=True, slots=True)

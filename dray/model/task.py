@@ -11,24 +11,6 @@ from typing import Final, NewType
 
 from dray.names import TaskId
 
-__all__ = [
-    "ASLEEP_UNTIL_UNIX_S",
-    "NO_EPOCH",
-    "PORT_TIMEOUT_S",
-    "TERMINAL_ATTEMPT_STATES",
-    "AttemptReport",
-    "AttemptState",
-    "Epoch",
-    "ExpectedPorts",
-    "Health",
-    "ServiceKey",
-    "ServiceRevision",
-    "SlotKey",
-    "StoreRevision",
-    "TaskPorts",
-    "TaskUsage",
-]
-
 StoreRevision = NewType("StoreRevision", int)
 """etcd's revision of the whole store; only grows within one generation.
 

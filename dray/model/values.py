@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TypeAlias
 
-__all__ = ["StringMap", "string_map"]
-
 StringMap: TypeAlias = tuple[tuple[str, str], ...]
 """An immutable, hashable map of strings: pairs sorted by key, each key once.
 

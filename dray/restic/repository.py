@@ -27,8 +27,6 @@ from dray.restic.output import Output, Progress
 from dray.restic.runner import Call, Runner
 from dray.restic.snapshots import SNAPSHOT_ID_PATTERN, BackupSummary, Snapshot
 
-__all__ = ["BackupSummary", "Progress", "Repository", "RepositoryAccess", "Snapshot"]
-
 # Both are stored in repositories.
 _RUN_TAG_PREFIX: Final = "dray-run="
 _MARKER_TAG: Final = "dray-incomplete"

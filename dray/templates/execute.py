@@ -29,8 +29,6 @@ from dray.templates.syntax import (
     Variable,
 )
 
-__all__ = ["OUTPUT_LENGTH_MAX", "render_template"]
-
 WORK_BUDGET: Final = 1_048_576  # characters read and written, and operands at 64 each …
 _EXTRA_WORK_PER_TEMPLATE_CHARACTER: Final = 64  # … and what a longer template may take beyond that
 _WORK_PER_OPERAND: Final = 64

@@ -9,8 +9,6 @@ from pathlib import Path
 
 from dray.errors import DrayError, ErrorCode
 
-__all__ = ["link_file", "write_file"]
-
 
 def write_file(path: Path, data: bytes, mode: int = 0o600, *, is_lasting: bool = True) -> None:
     """Replace a file's content atomically: after a power cut it is the old or the new one.

@@ -12,8 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from typing import Any, Final
 
-__all__ = ["ShardedMap", "ShardedMapView", "changed_keys"]
-
 _SHARD_COUNT: Final = 1_024
 _WRITTEN_KEYS_MAX: Final = 100_000  # tracked keys; older views are compared shard by shard
 # A small cluster writes few keys between views, and each new view goes through all tracked ones.

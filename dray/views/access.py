@@ -10,34 +10,6 @@ from dray.model import ContainerLimits
 from dray.names import NodeId
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "CheckPermissionsResponse",
-    "ClusterAuthority",
-    "CreateTokenResponse",
-    "GetAuthorityResponse",
-    "GetSecretsKeysResponse",
-    "JoinResponse",
-    "JoinToken",
-    "ListTokensResponse",
-    "ListUsersResponse",
-    "LoginRenewal",
-    "ManagerKeys",
-    "ProjectPermissions",
-    "Quota",
-    "RemoveTokenResponse",
-    "RemoveUserResponse",
-    "RenewCertificateResponse",
-    "ReplaceAuthorityResponse",
-    "RetireAuthoritiesResponse",
-    "RetireSecretsKeysResponse",
-    "Role",
-    "RotateSecretsKeyResponse",
-    "SecretsKey",
-    "SetUserResponse",
-    "TokenKind",
-    "User",
-]
-
 
 class TokenKind(enum.Enum):
     """Who may join with a token."""

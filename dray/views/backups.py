@@ -6,34 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dray.views.header import NO_HEADER, ResponseHeader
-from dray.views.protected_volumes import (
-    ListProtectedVolumesResponse,
-    ProtectedVolume,
-    RunHistory,
-    TransferProgress,
-)
-
-__all__ = [
-    "BackUpClusterResponse",
-    "BackUpVolumeResponse",
-    "Backup",
-    "BackupCredentials",
-    "BackupSelection",
-    "BackupTarget",
-    "BackupTargetSpec",
-    "CopyVolumeResponse",
-    "ListBackupTargetsResponse",
-    "ListBackupsResponse",
-    "ListProtectedVolumesResponse",
-    "ProtectedVolume",
-    "RemoveBackupTargetResponse",
-    "RestoreVolumeResponse",
-    "RunHistory",
-    "SavedBackup",
-    "SetBackupTargetResponse",
-    "TransferProgress",
-    "VerifyBackupResponse",
-]
+from dray.views.protected_volumes import RunHistory, TransferProgress
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,13 +8,6 @@ from dataclasses import dataclass
 from dray.model import SlotKey
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "ChangedFiles",
-    "PreviewDrainFilesResponse",
-    "PreviewVolumeFilesResponse",
-    "ReplicaFiles",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class ChangedFiles:

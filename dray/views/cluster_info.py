@@ -9,8 +9,6 @@ from dataclasses import dataclass
 from dray.model import ClusterRecord
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = ["EngineAccess", "GetClusterInfoResponse"]
-
 
 class EngineAccess(enum.Enum):
     """A caller's access to the Docker Engine behind a Docker API socket, in ascending order."""

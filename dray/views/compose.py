@@ -8,8 +8,6 @@ from dataclasses import dataclass, field
 from dray.views.deployments import PendingExplanation, PlannedAction, ServiceChange
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = ["ApplyComposeResponse", "ProjectFile"]
-
 
 @dataclass(frozen=True, slots=True)
 class ProjectFile:

@@ -8,16 +8,6 @@ from dataclasses import dataclass
 
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "CreateDeployKeyResponse",
-    "DeployKey",
-    "ExchangeDeployKeyResponse",
-    "ListDeployKeysResponse",
-    "OidcProvider",
-    "OidcRule",
-    "RemoveDeployKeyResponse",
-]
-
 
 class OidcProvider(enum.Enum):
     """The CI system that issues an OIDC token, which determines the names of its claims."""

@@ -9,18 +9,6 @@ from dataclasses import dataclass
 from dray.model import SlotKey
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "ApplyProjectResponse",
-    "ChangeKind",
-    "NodeRefusal",
-    "PendingExplanation",
-    "PlannedAction",
-    "PlannedActionKind",
-    "RefusalCount",
-    "ServiceChange",
-    "SpecChange",
-]
-
 
 class ChangeKind(enum.Enum):
     """What happened to a service or part of a project."""

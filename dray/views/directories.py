@@ -7,27 +7,8 @@ import enum
 from dataclasses import dataclass
 
 from dray.model import VolumeSpec
-from dray.views.directory_locations import (
-    DirectoryClaim,
-    DirectoryFiles,
-    DirectoryReport,
-    LocateDirectoriesResponse,
-    MirrorState,
-)
+from dray.views.directory_locations import DirectoryReport, MirrorState
 from dray.views.header import NO_HEADER, ResponseHeader
-
-__all__ = [
-    "DirectoryAction",
-    "DirectoryClaim",
-    "DirectoryCommand",
-    "DirectoryFiles",
-    "DirectoryReport",
-    "HostPathReport",
-    "LocateDirectoriesResponse",
-    "MirrorState",
-    "SendDirectoryResponse",
-    "UpdateDirectoryResponse",
-]
 
 
 class DirectoryAction(enum.Enum):

@@ -9,14 +9,6 @@ from dray.model import VolumeSpec
 from dray.names import TaskId
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "DirectoryClaim",
-    "DirectoryFiles",
-    "DirectoryReport",
-    "LocateDirectoriesResponse",
-    "MirrorState",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class MirrorState:

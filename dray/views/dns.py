@@ -7,15 +7,6 @@ from dataclasses import dataclass
 
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "AddDnsNamesResponse",
-    "DnsName",
-    "DnsNamePlan",
-    "DnsNameStatus",
-    "ListDnsNamesResponse",
-    "RemoveDnsNamesResponse",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class DnsName:

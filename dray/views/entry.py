@@ -7,21 +7,6 @@ from dataclasses import dataclass
 
 from dray.names import NodeId
 
-__all__ = [
-    "EntryConfig",
-    "EntryDecision",
-    "EntryNode",
-    "EntryNodeStatus",
-    "EntryReport",
-    "EntrySettings",
-    "FloatingAddress",
-    "FloatingConfig",
-    "FloatingProblem",
-    "FloatingReport",
-    "FloatingStatus",
-    "ProjectEntry",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class FloatingAddress:

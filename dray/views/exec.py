@@ -7,8 +7,6 @@ from dataclasses import dataclass
 
 from dray.names import TaskId
 
-__all__ = ["ExecInput", "ExecOutput", "ExecStart", "TaskTarget", "TerminalSize"]
-
 
 @dataclass(frozen=True, slots=True)
 class TaskTarget:

@@ -16,8 +16,6 @@ from dray.views.scaling import ServiceScaling
 from dray.views.services import Service
 from dray.views.tasks import Task
 
-__all__ = ["ExplainServiceResponse", "RestartExplanation"]
-
 
 @dataclass(frozen=True, slots=True)
 class RestartExplanation:

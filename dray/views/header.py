@@ -8,8 +8,6 @@ from dataclasses import dataclass
 from dray.model import StoreRevision
 from dray.names import ClusterId, SchedulerId
 
-__all__ = ["NO_HEADER", "ResponseHeader"]
-
 
 @dataclass(frozen=True, slots=True)
 class ResponseHeader:

@@ -7,8 +7,6 @@ from dataclasses import dataclass
 
 from dray.model.values import StringMap
 
-__all__ = ["ImageConfig"]
-
 
 @dataclass(frozen=True, slots=True)
 class ImageConfig:

@@ -8,8 +8,6 @@ from dataclasses import dataclass, field
 from dray.views.header import ResponseHeader
 from dray.views.image_configs import ImageConfig
 
-__all__ = ["ImageInfo", "ImageLookup", "ImageQuery", "InspectImagesResponse"]
-
 
 @dataclass(frozen=True, slots=True)
 class ImageLookup:

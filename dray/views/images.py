@@ -6,21 +6,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dray.views.header import NO_HEADER, ResponseHeader
-from dray.views.image_configs import ImageConfig
-from dray.views.image_lookups import ImageInfo, ImageLookup, ImageQuery, InspectImagesResponse
-
-__all__ = [
-    "FetchImageResponse",
-    "ImageConfig",
-    "ImageFetch",
-    "ImageIdentity",
-    "ImageInfo",
-    "ImageLayers",
-    "ImageLookup",
-    "ImageQuery",
-    "InspectImagesResponse",
-    "LoadImageResponse",
-]
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,15 +9,6 @@ from dray.model import IngressRoute, ServiceKey
 from dray.views.entry import EntryNodeStatus, EntrySettings, FloatingStatus
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "CertificateStatus",
-    "GetIngressResponse",
-    "RenewIngressCertificatesResponse",
-    "RouteStatus",
-    "RouteTraffic",
-    "UpdateEntryResponse",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class RouteTraffic:

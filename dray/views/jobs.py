@@ -6,9 +6,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dray.views.header import NO_HEADER, ResponseHeader
-from dray.views.runs import RunOptions, RunServiceResponse, StopRunResponse
-
-__all__ = ["Job", "ListJobsResponse", "Run", "RunOptions", "RunServiceResponse", "StopRunResponse"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,8 +9,6 @@ from typing import Final
 from dray.names import TaskId
 from dray.views.logs import LogLine, LogPosition, LogQuery
 
-__all__ = ["LogPositions"]
-
 _ATTEMPTS_PER_TASK_MAX: Final = 2  # per task: as many as its node keeps containers of
 
 

@@ -10,16 +10,6 @@ from dray.model import SlotKey
 from dray.names import NodeId, TaskId
 from dray.views.header import ResponseHeader
 
-__all__ = [
-    "LogLine",
-    "LogLines",
-    "LogNotice",
-    "LogPosition",
-    "LogQuery",
-    "LogStream",
-    "StreamLogsResponse",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class LogPosition:

@@ -16,8 +16,6 @@ from dray.model import (
 )
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = ["ListNodesResponse", "Node"]
-
 
 @dataclass(frozen=True, slots=True)
 class Node:

@@ -18,26 +18,7 @@ from dray.model import (
 from dray.names import NodeId, RequestId, TaskId
 from dray.views.deployments import PlannedAction
 from dray.views.header import NO_HEADER, ResponseHeader
-from dray.views.node_summaries import ListNodesResponse, Node
-
-__all__ = [
-    "GetNodeResponse",
-    "GetRebalancingResponse",
-    "GossipMember",
-    "ListMembersResponse",
-    "ListNodesResponse",
-    "MembersAnswer",
-    "Node",
-    "Orphan",
-    "PlanRebalanceResponse",
-    "RebalanceGoal",
-    "RebalanceRun",
-    "RebalanceSettings",
-    "RemoveNodeResponse",
-    "RemoveOrphansResponse",
-    "UpdateNodeResponse",
-    "UpdateRebalancingResponse",
-]
+from dray.views.node_summaries import Node
 
 
 @dataclass(frozen=True, slots=True)

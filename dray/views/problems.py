@@ -9,24 +9,6 @@ from dataclasses import dataclass, field
 from dray.views.alert_targets import AlertTarget
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "AlertTarget",
-    "Diagnosis",
-    "GetDaemonLogsResponse",
-    "GetSupportReportResponse",
-    "ListAlertTargetsResponse",
-    "ListProblemsResponse",
-    "NextAction",
-    "Problem",
-    "RecentChange",
-    "RemoveAlertTargetResponse",
-    "SetAlertTargetResponse",
-    "SetSilenceResponse",
-    "Silence",
-    "TestAlertTargetResponse",
-    "Verdict",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class NextAction:

@@ -9,8 +9,6 @@ from dray.model import ProjectSource, ProjectSpec, PublishedPort
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.slots import SlotStateCount
 
-__all__ = ["GetProjectResponse", "ListProjectsResponse", "Project", "SecretTime"]
-
 
 @dataclass(frozen=True, slots=True)
 class SecretTime:

@@ -6,69 +6,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dray.model import ServiceRecord
-from dray.views.deployments import (
-    ApplyProjectResponse,
-    ChangeKind,
-    NodeRefusal,
-    PendingExplanation,
-    PlannedAction,
-    PlannedActionKind,
-    RefusalCount,
-    ServiceChange,
-    SpecChange,
-)
+from dray.views.deployments import PlannedAction, ServiceChange, SpecChange
 from dray.views.header import NO_HEADER, ResponseHeader
-from dray.views.project_summaries import (
-    GetProjectResponse,
-    ListProjectsResponse,
-    Project,
-    SecretTime,
-)
-from dray.views.services import (
-    CanaryStatus,
-    GetServiceResponse,
-    ListServicesResponse,
-    ResourceEstimate,
-    Rollout,
-    RolloutState,
-    Service,
-)
-
-__all__ = [
-    "ApplyProjectResponse",
-    "CanaryStatus",
-    "ChangeKind",
-    "DatabaseLoss",
-    "DiffRevisionsResponse",
-    "GetConfigResponse",
-    "GetProjectResponse",
-    "GetServiceResponse",
-    "ListProjectsResponse",
-    "ListRevisionsResponse",
-    "ListServicesResponse",
-    "NodeRefusal",
-    "PendingExplanation",
-    "PlannedAction",
-    "PlannedActionKind",
-    "Project",
-    "PromoteServiceResponse",
-    "RefusalCount",
-    "RemoveProjectResponse",
-    "ResourceEstimate",
-    "RestartServicesResponse",
-    "RevertProjectResponse",
-    "RevertServiceResponse",
-    "Rollout",
-    "RolloutState",
-    "ScaleServicesResponse",
-    "SecretTime",
-    "Service",
-    "ServiceChange",
-    "ServiceSelection",
-    "SetSecretResponse",
-    "SpecChange",
-    "TearDownProjectResponse",
-]
 
 
 @dataclass(frozen=True, slots=True)

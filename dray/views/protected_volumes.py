@@ -7,8 +7,6 @@ from dataclasses import dataclass
 
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = ["ListProtectedVolumesResponse", "ProtectedVolume", "RunHistory", "TransferProgress"]
-
 
 @dataclass(frozen=True, slots=True)
 class RunHistory:

@@ -7,14 +7,6 @@ from dataclasses import dataclass
 
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "DataProtection",
-    "GetProtectionResponse",
-    "ProtectionChange",
-    "ProtectionDefaults",
-    "UpdateProtectionResponse",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class ProtectionDefaults:

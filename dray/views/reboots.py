@@ -10,14 +10,6 @@ from dray.names import NodeId, RequestId
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.risks import Risk
 
-__all__ = [
-    "GetRebootResponse",
-    "Reboot",
-    "RebootPhase",
-    "StartRebootResponse",
-    "UpdateRebootResponse",
-]
-
 
 class RebootPhase(enum.Enum):
     """The step that a rolling reboot has reached with its current node."""

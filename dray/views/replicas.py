@@ -9,19 +9,6 @@ from dray.views.deployments import ServiceChange
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.protected_volumes import TransferProgress
 
-__all__ = [
-    "CancelVolumeOperationResponse",
-    "DismissLostWritesResponse",
-    "ForkVolumeResponse",
-    "ListReplicatedVolumesResponse",
-    "PromoteReplicaResponse",
-    "Replica",
-    "ReplicatedVolume",
-    "RevertProjectDataResponse",
-    "SnapshotProjectResponse",
-    "TransferVolumeResponse",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class Replica:

@@ -7,8 +7,6 @@ from dataclasses import dataclass
 
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = ["CheckDrainResponse", "ListRisksResponse", "ProjectNodes", "Risk"]
-
 
 @dataclass(frozen=True, slots=True)
 class Risk:

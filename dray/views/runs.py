@@ -9,8 +9,6 @@ from dray.model import ServiceSpec
 from dray.model.values import StringMap
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = ["RunOptions", "RunServiceResponse", "StopRunResponse"]
-
 
 @dataclass(frozen=True, slots=True)
 class RunOptions:

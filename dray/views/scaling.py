@@ -5,8 +5,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["ScalingWish", "ServiceScaling"]
-
 
 @dataclass(frozen=True, slots=True)
 class ScalingWish:

@@ -10,16 +10,6 @@ from dray.model import ServiceRecord
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.slots import SlotStateCount
 
-__all__ = [
-    "CanaryStatus",
-    "GetServiceResponse",
-    "ListServicesResponse",
-    "ResourceEstimate",
-    "Rollout",
-    "RolloutState",
-    "Service",
-]
-
 
 class RolloutState(enum.Enum):
     """The state of a rolling update."""

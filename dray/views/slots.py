@@ -6,8 +6,6 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-__all__ = ["SlotState", "SlotStateCount"]
-
 
 class SlotState(enum.Enum):
     """The state of a slot relative to its desired state."""

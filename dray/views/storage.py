@@ -8,25 +8,6 @@ from dataclasses import dataclass
 from dray.model import NodeInfo
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "DataEntry",
-    "DataInventory",
-    "DataQuery",
-    "DataWriter",
-    "InspectDataResponse",
-    "ListStorageResponse",
-    "MoveVolumeResponse",
-    "RecoverVolumeResponse",
-    "RemoveStorageResponse",
-    "SecondServer",
-    "StorageAnswer",
-    "StorageQuery",
-    "StorageRemoval",
-    "StorageRemoved",
-    "StoredImage",
-    "StoredVolume",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class StorageQuery:

@@ -7,40 +7,8 @@ from dataclasses import dataclass
 
 from dray.model import Endpoint, VolumeSpec
 from dray.names import NodeId
-from dray.views.exec import ExecInput, ExecOutput, ExecStart, TaskTarget, TerminalSize
+from dray.views.exec import TaskTarget
 from dray.views.header import NO_HEADER, ResponseHeader
-from dray.views.logs import (
-    LogLine,
-    LogLines,
-    LogNotice,
-    LogPosition,
-    LogQuery,
-    LogStream,
-    StreamLogsResponse,
-)
-
-__all__ = [
-    "CopyOptions",
-    "CopyToTaskResponse",
-    "DnsAnswer",
-    "DnsEndpoint",
-    "DnsQuery",
-    "ExecInput",
-    "ExecOutput",
-    "ExecStart",
-    "ExplainDnsResponse",
-    "LogLine",
-    "LogLines",
-    "LogNotice",
-    "LogPosition",
-    "LogQuery",
-    "LogStream",
-    "PortTarget",
-    "StreamLogsResponse",
-    "TaskTarget",
-    "TerminalSize",
-    "VolumeTarget",
-]
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,18 +9,6 @@ from dataclasses import dataclass
 from dray.model.values import StringMap
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "ListSyncsResponse",
-    "PauseSyncResponse",
-    "RemoveSyncResponse",
-    "RunSyncResponse",
-    "SetSyncResponse",
-    "Sync",
-    "SyncCredentials",
-    "SyncSpec",
-    "SyncState",
-]
-
 
 class SyncState(enum.Enum):
     """The state of a sync."""

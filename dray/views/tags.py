@@ -8,14 +8,6 @@ from dataclasses import dataclass
 from dray.model import ImagePin
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "ListRegistryLoginsResponse",
-    "ListTagPinsResponse",
-    "RegistryLogin",
-    "SetTagPinsResponse",
-    "TagPin",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class TagPin:

@@ -13,28 +13,6 @@ from dray.views.changed_files import ChangedFiles
 from dray.views.directory_locations import DirectoryClaim
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "ComposeAction",
-    "ComposeCommand",
-    "ComposeContainer",
-    "ComposeProcess",
-    "ComposeProject",
-    "ComposeReport",
-    "ComposeSetup",
-    "EndTakeoverResponse",
-    "GetTakeoverResponse",
-    "HostFile",
-    "HostMount",
-    "HostMountFile",
-    "ListComposeProjectsResponse",
-    "PluginReport",
-    "ReadComposeFileResponse",
-    "ServiceTakeover",
-    "StartTakeoverResponse",
-    "Takeover",
-    "TakeoverPhase",
-]
-
 
 class TakeoverPhase(enum.Enum):
     """The step that a takeover has reached."""

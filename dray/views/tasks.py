@@ -11,8 +11,6 @@ from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.image_configs import ImageConfig
 from dray.views.slots import SlotState
 
-__all__ = ["GetTaskResponse", "JobResult", "ListTasksResponse", "Task"]
-
 
 @dataclass(frozen=True, slots=True)
 class JobResult:

@@ -21,27 +21,6 @@ if TYPE_CHECKING:
         SpecChange,
     )
 
-__all__ = [
-    "CRASH_LOOP_LABEL",
-    "RESTART_PATH",
-    "RESTART_TEXT",
-    "change_lines",
-    "describe_risk",
-    "enum_name",
-    "format_action",
-    "format_canary_requests",
-    "format_difference",
-    "format_last_output",
-    "format_number",
-    "format_ports",
-    "format_recent_change",
-    "format_replica_counts",
-    "format_slot_counts",
-    "join_truncated",
-    "mask_change",
-    "pluralize",
-    "truncate_value",
-]
 
 _RESOURCE_SECTIONS: Final = ("networks.", "volumes.", "configs.", "secrets.")
 _WORD_BY_PRESENCE: Final = {("", "there"): "added", ("there", "removed"): "removed"}

@@ -9,17 +9,6 @@ from dataclasses import dataclass
 from dray.names import NodeId
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "GetUpgradeResponse",
-    "NodeUpgrade",
-    "NodeUpgradeState",
-    "StartUpgradeResponse",
-    "Upgrade",
-    "UpgradeBundle",
-    "UpgradePhase",
-    "UploadBundleResponse",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class UpgradeBundle:

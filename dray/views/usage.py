@@ -8,8 +8,6 @@ from dataclasses import dataclass
 from dray.model import SlotKey
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = ["GetUsageHistoryResponse", "SlotUsage", "UsageHistory", "UsageQuery", "UsageSeries"]
-
 
 @dataclass(frozen=True, slots=True)
 class UsageQuery:

@@ -13,8 +13,6 @@ from dray.views.project_summaries import Project
 from dray.views.services import Service
 from dray.views.tasks import Task
 
-__all__ = ["ListEventsResponse", "ObjectChange", "WatchKind", "WatchResponse"]
-
 
 @dataclass(frozen=True, slots=True)
 class ListEventsResponse:

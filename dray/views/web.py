@@ -7,20 +7,6 @@ from dataclasses import dataclass
 
 from dray.views.header import NO_HEADER, ResponseHeader
 
-__all__ = [
-    "CreateWebLinkResponse",
-    "CreateWebSessionResponse",
-    "GetWebResponse",
-    "GetWebSessionResponse",
-    "RemoveWebSessionsResponse",
-    "StartWebLoginResponse",
-    "UpdateWebResponse",
-    "WebMapping",
-    "WebNode",
-    "WebProvider",
-    "WebSession",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class WebProvider:

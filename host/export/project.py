@@ -26,11 +26,11 @@ from dray.node.runtime.core.volumes import (
     read_last_used_unix_s,
 )
 from dray.node.runtime.interface import Runtime
-from dray.node.system.files import write_file
 from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.capture.mounts import read_mounts
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.node.volumes.project_files import list_own_paths
+from dray.utils.atomic_files import write_file
 
 _OVERRIDE_HEADER: Final = "# Written by `dray export compose`. Without it, services start empty.\n"
 _EXTRA_FILE_NAME: Final = "compose.volumes.yaml"

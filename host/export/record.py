@@ -13,8 +13,8 @@ from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
 from dray.host.export.core import LeftVolume
 from dray.host.layout import HostLayout
-from dray.node.system.files import write_file
 from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY, read_records
+from dray.utils.atomic_files import write_file
 
 
 @dataclass(slots=True)

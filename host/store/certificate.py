@@ -18,9 +18,9 @@ from dray.access.authority import (
     PrivateKey,
     generate_private_key,
     private_key_to_pem,
-    read_validity,
 )
 from dray.access.ca_rotation import CaBundle, build_cross_signed_chain
+from dray.access.certificate_info import read_validity
 from dray.access.identity import Identity, IdentityKind
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.host.layout import HostLayout

@@ -27,7 +27,7 @@ from dray.host.supervision.processes import (
     rotate_oversized_log,
     start_logged_process,
 )
-from dray.retry import Backoff
+from dray.utils.backoff import Backoff
 from dray.utils.processes import stop_process
 
 POLL_INTERVAL_S: Final = 0.25  # for newly enabled programs, oversized logs and fatal errors

@@ -33,8 +33,8 @@ from dray.node.certificate.core.renewal_timing import (
 from dray.node.certificate.core.tls_diagnosis import HandshakeResult, diagnose_tls_failure
 from dray.node.certificate.files import CertificateStore
 from dray.node.system.faults import FaultRegistry
-from dray.retry import Backoff
 from dray.tls import Tls, TlsFiles
+from dray.utils.backoff import Backoff
 
 _CALL_TIMEOUT_S: Final = 15.0
 _ATTEMPT_TIMEOUT_S: Final = 5.0

@@ -55,8 +55,6 @@ from dray.node.dns.forward import (
 )
 from dray.node.dns.sockets import BoundSockets, bind_sockets
 
-__all__ = ["DnsServer", "ServerConfig", "ServerCounts", "yield_to_queries"]
-
 SHORT_LIVED_CACHE_TTL_S: Final = 1.0  # lifetime of short-lived cached responses
 TCP_CONNECTIONS_MAX: Final = 256
 TCP_CONNECTIONS_PER_CLIENT_MAX: Final = 16

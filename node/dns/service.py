@@ -36,9 +36,10 @@ from dray.node.dns.frames import Kind, encode_frame, read_frame
 from dray.node.dns.handover import HandoverPaths, PreviousServer, find_previous_server
 from dray.node.dns.sockets import BoundSockets, bind_sockets
 from dray.node.interfaces import ViewSource
-from dray.node.system.files import read_file, write_file
+from dray.node.system.files import read_file
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.system.systemd import wrap_in_systemd_scope
+from dray.utils.atomic_files import write_file
 from dray.utils.backoff import Backoff
 from dray.utils.polling import poll
 from dray.utils.processes import start_process, stop_process

@@ -13,7 +13,8 @@ from dray.errors import DrayError
 from dray.machine.tools import run_tool
 from dray.node.network.core.table.moved_members import MovedMembers
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, AddressLayout
-from dray.node.system.files import make_directory, read_file, write_file
+from dray.node.system.files import make_directory, read_file
+from dray.utils.atomic_files import write_file
 
 
 class MovedMemberRoutes:

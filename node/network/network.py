@@ -89,8 +89,6 @@ from dray.node.network.task_addresses import ResolvConfRenderer, TaskAddressMana
 from dray.node.network.worker import SerialThreadWorker
 from dray.node.runtime.interface import ContainerNetwork
 
-__all__ = ["CHECK_PERIOD_S", "OverlayNetwork", "ResolvConfRenderer"]
-
 CHECK_PERIOD_S: Final = 30.0  # between checks of the host while nothing changes
 REPAIR_PASSES_MAX: Final = 4  # check-and-repair passes; a later one sees the earlier ones' results
 LOGGED_REPAIRS_MAX: Final = 32  # repairs of one pass that are logged

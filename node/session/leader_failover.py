@@ -19,7 +19,7 @@ from dray.clock import Clock
 from dray.daemon.tasks import wait_for_first
 from dray.model import Member, MemberState, ReachKind
 from dray.node.interfaces import Discovery, wait_for_member_change
-from dray.retry import Backoff
+from dray.utils.backoff import Backoff
 
 CHECK_INTERVAL_S: Final = 0.1  # view changes within this time are checked together
 RETRY_BACKOFF: Final = Backoff(first_s=0.25, max_s=8.0)  # after each round of the schedulers

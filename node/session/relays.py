@@ -18,7 +18,7 @@ import grpc
 from dray.addresses import HostPort
 from dray.api.v1 import node_pb2
 from dray.clock import Clock
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.transfers import TransferGrant, TransferReport
 from dray.convert import CHUNK_BYTES_MAX, error_to_proto, from_proto, to_proto
 from dray.daemon.log import Logger

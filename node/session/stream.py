@@ -77,8 +77,8 @@ from dray.node.session.leader_failover import is_host_unresponsive, wait_for_nex
 from dray.node.session.reports import StatusReporter
 from dray.node.system.faults import FaultRegistry
 from dray.node.system.signals import cancel_and_discard
-from dray.retry import Backoff
 from dray.tls import Tls, client_channel
+from dray.utils.backoff import Backoff
 from dray.utils.grpc_text import describe_grpc_failure
 from dray.views import EntryConfig
 

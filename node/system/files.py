@@ -8,9 +8,6 @@ from pathlib import Path
 from typing import Final
 
 from dray.errors import FailedPrecondition
-from dray.utils.atomic_files import write_file
-
-__all__ = ["FILE_BYTES_MAX", "lock_directory", "make_directory", "read_file", "write_file"]
 
 FILE_BYTES_MAX: Final = 256 * 1024 * 1024  # 508 tasks of the largest services take 177 MB
 

@@ -8,7 +8,8 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, Final
 from urllib.parse import unquote
 
-from dray.access.authority import VerifiedCertificate, read_ca_ids, verify_issuer
+from dray.access.authority import VerifiedCertificate, verify_issuer
+from dray.access.certificate_info import read_ca_ids
 from dray.access.identity import (
     LOGIN_HINT,
     RECOVER_ADMIN_HINT,

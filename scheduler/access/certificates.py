@@ -14,12 +14,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from dray.access.authority import (
     CERTIFICATE_VALIDITY_S,
-    SERVER_RENEWAL_INTERVAL_S,
     CertificateAuthority,
     generate_private_key,
     private_key_to_pem,
 )
 from dray.access.ca_rotation import CaBundle, cross_sign_successors
+from dray.access.certificate_info import SERVER_RENEWAL_INTERVAL_S
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.clock import Clock
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable

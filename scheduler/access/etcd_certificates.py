@@ -16,19 +16,14 @@ from typing import Final
 
 from cryptography import x509
 
-from dray.access.authority import (
-    CertificateAuthority,
-    private_key_to_pem,
-    read_ca_ids,
-    read_issuer_id,
-    read_validity,
-)
+from dray.access.authority import CertificateAuthority, private_key_to_pem
 from dray.access.ca_rotation import (
     CaBundle,
     EtcdStartRecord,
     build_cross_signed_chain,
     get_trusted_ca_ids,
 )
+from dray.access.certificate_info import read_ca_ids, read_issuer_id, read_validity
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.clock import Clock
 from dray.daemon.log import Logger

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from dray.access.identity import parse_user_name
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.convert import CHUNK_BYTES_MAX
 from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable
 from dray.names import NodeId

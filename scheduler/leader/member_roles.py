@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DrayError
 from dray.model import ServiceRecord
 from dray.scheduler.planning.reconcile.node_checks import RoleCheck, RoleNeed

@@ -8,7 +8,8 @@ from collections.abc import Mapping, Set
 from dataclasses import replace
 from typing import Final, assert_never
 
-from dray.cluster.node_messages import LayerQuery, OpenRelay, TaskLayer
+from dray.cluster.node_messages import TaskLayer
+from dray.cluster.relay_messages import LayerQuery, OpenRelay
 from dray.errors import (
     DrayError,
     ErrorCode,

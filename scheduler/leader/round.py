@@ -22,7 +22,6 @@ from dray.daemon.tasks import wait_for_first
 from dray.errors import AmbiguousWrite, DrayError
 from dray.model import Assignment, ServiceKey, SlotKey, StoreRevision
 from dray.names import IdFactory
-from dray.retry import Backoff
 from dray.scheduler.access.core.admin_recovery import list_recovery_events
 from dray.scheduler.leader.dispatch import Dispatcher
 from dray.scheduler.leader.election.driver import LeaderTerm
@@ -84,6 +83,7 @@ from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Committed, Conflict, Put, Store, Txn
 from dray.scheduler.store.mirror import StoreCache
+from dray.utils.backoff import Backoff
 from dray.views import RoundStatus
 
 # While nodes reconnect, most rounds find nothing to plan: at most so many of them per hold time.

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from dray.clock import Clock
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.transfers import BROKEN_PATH_KEY, TransferReport
 from dray.errors import (
     DrayError,

@@ -7,7 +7,7 @@ import contextlib
 from typing import Final
 
 from dray.cluster.mirrors import name_mirror
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DrayError, NotFound, PeerMisbehaved, Unavailable
 from dray.model import NodeCondition, ServerDirectory
 from dray.names import NodeId

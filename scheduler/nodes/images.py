@@ -9,7 +9,8 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Final, TypeAlias
 
-from dray.cluster.node_messages import OpenRelay, ProjectImageRequest, PullProgress
+from dray.cluster.node_messages import PullProgress
+from dray.cluster.relay_messages import OpenRelay, ProjectImageRequest
 from dray.errors import (
     DeadlineExceeded,
     DrayError,

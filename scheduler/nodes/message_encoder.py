@@ -9,7 +9,8 @@ from typing import Any, Final
 
 from dray.api.v1 import node_pb2
 from dray.cluster.node_messages import AssignmentPush, Down, SpecPush
-from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, digest_assignment, to_bytes
+from dray.convert.codec import to_bytes
+from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, digest_assignment
 from dray.model import ServiceKey, TaskSpecEntry
 
 CACHED_BYTES_MAX: Final = 4 * 1024**2  # some 10,000 usual revisions; beyond it, the cache restarts

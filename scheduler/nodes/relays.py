@@ -18,7 +18,8 @@ import grpc
 from dray.api.v1 import backup_pb2, node_pb2, replication_pb2, stream_pb2
 from dray.clock import Clock
 from dray.cluster.backup_jobs import BackupReport, TunnelData
-from dray.cluster.node_messages import OpenRelay, PullProgress, TaskLayer
+from dray.cluster.node_messages import PullProgress, TaskLayer
+from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.replication import ReplicaCommand, ReplicaReport
 from dray.cluster.transfers import TransferReport, TransferRoute
 from dray.convert import error_from_proto, from_proto, to_proto

@@ -22,7 +22,7 @@ from dray.clock import Clock, sleep_in_step
 from dray.cluster import node_messages as m
 from dray.cluster.mesh import is_mesh_address
 from dray.cluster.metrics import MetricsDocument
-from dray.cluster.node_messages import OpenRelay, TaskImageTarget
+from dray.cluster.relay_messages import OpenRelay, TaskImageTarget
 from dray.convert import CHUNK_BYTES_MAX, WIRE_MINOR, from_proto, to_proto
 from dray.convert.node_messages import NODE_TO_LEADER_CONVERTER
 from dray.daemon.log import Logger

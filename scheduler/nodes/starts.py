@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from dray.cluster.node_messages import OpenRelay
 from dray.cluster.port_reports import PortQuery
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DrayError, ErrorCode, NotFound, PermissionDenied, ResourceExhausted
 from dray.images import DISK_FULL_KEY, abbreviate_digests
 from dray.model import NetworkMode, PublishedPort, PublishMode, PullPolicy, ServiceRecord

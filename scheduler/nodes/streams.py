@@ -22,7 +22,6 @@ from dray.cluster.node_messages import (
     Hello,
     IngressConfig,
     NodeConfig,
-    OpenRelay,
     Ping,
     Refused,
     RefusedReason,
@@ -33,6 +32,7 @@ from dray.cluster.node_messages import (
     Up,
     Welcome,
 )
+from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport
 from dray.daemon.log import Logger
 from dray.daemon.tasks import wait_for_first

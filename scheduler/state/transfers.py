@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 from dray.clock import Clock
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.transfers import BROKEN_PATH_KEY, TransferGrant, TransferReport, TransferRoute
 from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.model import NodeInfo

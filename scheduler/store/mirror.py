@@ -23,12 +23,12 @@ from dray.clock import Clock, sleep_in_step
 from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from dray.model import Assignment, StoreRevision
-from dray.retry import Backoff
 from dray.scheduler.store.core.keys import KEY_ROOT, MIGRATED_MARKER_KEY, KeyKind, ParsedKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.tables import DecodedChange, StoreTables, decode_change
 from dray.scheduler.store.core.timers import StoredTimers
 from dray.scheduler.store.interface import Change, Compacted, Restored, RevisionChanges, Store
+from dray.utils.backoff import Backoff
 
 NO_CLUSTER_HINT: Final = (
     "create it with `dray init`, once, with the same --etcd; if that was done, the "

@@ -11,9 +11,9 @@ from typing import Final
 
 import pytest
 
-from dray.cli.base.exit_status import UsageError
 from dray.cli.parser.aliases import expand_aliases
 from dray.cli.parser.builder import build_parser
+from dray.errors import UsageError
 from tests.conventions import tree
 
 PAGES: Final = [

@@ -20,7 +20,9 @@ WITHOUT_NOUN: Final = re.compile(
 SECTION: Final = re.compile(r"^(?:Args|Attributes|Raises):\n((?: {4}.*\n?)+)", re.MULTILINE)
 ENTRY: Final = re.compile(r"^ {4}[\w*.]+: (.*)", re.MULTILINE)
 # The modules of these packages define the classes and methods that the packages export.
-EXPORTED_DIRECTORIES: Final = (tree.TOP / "dray/client", tree.TOP / "dray/model")
+EXPORTED_DIRECTORIES: Final = tuple(
+    tree.TOP / "dray" / name for name in ("client", "model", "views")
+)
 
 
 def list_descriptions(docstring: str) -> Iterator[str]:
@@ -31,10 +33,8 @@ def list_descriptions(docstring: str) -> Iterator[str]:
 
 
 def is_public(path: Path) -> bool:
-    """Return whether a module of the source has `__all__`, or defines what a package exports."""
-    if path.relative_to(tree.TOP).parts[0] not in tree.PACKAGES:
-        return False
-    return path.parent in EXPORTED_DIRECTORIES or "\n__all__" in path.read_text()
+    """Return whether a module defines names that programs import."""
+    return path.parent in EXPORTED_DIRECTORIES or path == tree.TOP / "dray/errors.py"
 
 
 def read_docstrings() -> Iterator[tuple[Path, int, str]]:

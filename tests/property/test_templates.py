@@ -8,7 +8,7 @@ from typing import Final
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dray.templates.execute import OUTPUT_LENGTH_MAX
+from dray.templates.functions import OUTPUT_LENGTH_MAX
 from dray.templates.swarm import (
     PlaceholderValues,
     TemplateProblem,

@@ -2,12 +2,8 @@
 
 from dataclasses import replace
 
-from dray.access.authority import (
-    CertificateAuthority,
-    generate_private_key,
-    private_key_to_pem,
-    read_validity,
-)
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
+from dray.access.certificate_info import read_validity
 from dray.access.identity import Identity, IdentityKind
 from dray.addresses import HostPort
 from dray.contexts import renewal

@@ -9,7 +9,8 @@ from __future__ import annotations
 import argparse
 
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import UsageError
 
 EXAMPLES = {
     "dray cluster allow 198.51.100.7 203.0.113.0/24": "admit a teammate, and the runners of CI",

@@ -12,7 +12,8 @@ from typing import Final
 
 from dray.cli.base.arguments import add_actions, add_format_flag
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import UsageError
 
 EXAMPLES = {
     "dray cluster ca show": "see who still depends on an old CA",
@@ -55,8 +56,8 @@ def _show_cas(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _rotate_ca(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.views.text import pluralize
     from dray.contexts.renewal import renew_context_certificate
+    from dray.views.text import pluralize
 
     if args.force and not args.finish:
         raise UsageError("--force requires --finish")

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.arguments import add_format_flag, add_wait_flags
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -111,7 +112,7 @@ async def _start_rebalancing(
 
 
 def _stop_rebalancing(context: Context) -> ExitCode:
-    from dray.cli.views.text import pluralize
+    from dray.views.text import pluralize
 
     async def stop(client: Client) -> int:
         await client.update_rebalancing(stop=True)
@@ -124,7 +125,7 @@ def _stop_rebalancing(context: Context) -> ExitCode:
 
 
 def _set_automatic_mode(context: Context, settings: RebalanceSettings) -> ExitCode:
-    from dray.cli.views.text import enum_name
+    from dray.views.text import enum_name
 
     context.call(lambda client: client.update_rebalancing(settings=settings))
     print(f"automatic rebalancing: {enum_name(settings.mode)}", file=context.out)

@@ -11,7 +11,8 @@ import argparse
 
 from dray.cli.base.arguments import parse_duration_s
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import UsageError
 
 EXAMPLES = {
     "dray cluster reboot": "show what will be down, ask, and reboot all hosts",

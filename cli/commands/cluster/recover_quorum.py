@@ -11,9 +11,9 @@ import os
 import sys
 
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.confirm import ask_yes_no
-from dray.errors import FailedPrecondition
+from dray.errors import FailedPrecondition, UsageError
 
 EXAMPLES = {"dray cluster recover-quorum": "continue with this manager as the only one"}
 

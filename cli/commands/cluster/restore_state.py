@@ -20,18 +20,18 @@ from typing import TYPE_CHECKING, Final
 
 from dray.addresses import is_ip
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.access.backup_credentials import (
     add_target_flags,
     list_target_flags,
     read_target_access,
 )
 from dray.cli.workflows.access.secret_input import add_passphrase_flag, read_passphrase
-from dray.errors import NotFound
+from dray.errors import NotFound, UsageError
 
 if TYPE_CHECKING:
     from dray.host.store.encryption import BackupSecret
-    from dray.restic.repository import Snapshot
+    from dray.restic.snapshots import Snapshot
 
 
 EXAMPLES = {

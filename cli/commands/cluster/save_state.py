@@ -10,8 +10,9 @@ import argparse
 from pathlib import Path
 
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.access.secret_input import add_passphrase_flag, read_passphrase
+from dray.errors import UsageError
 
 EXAMPLES = {
     "dray cluster save-state cluster.backup": "save the cluster; prompts for a passphrase",
@@ -41,7 +42,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Write the backup, then remove older ones if that was asked for."""
-    from dray.cli.views.text import format_size
     from dray.host.layout import HostLayout
     from dray.host.store.backup import (
         backup_file_name,
@@ -51,6 +51,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         write_backup,
     )
     from dray.host.store.encryption import BackupSecret
+    from dray.units import format_size
 
     now_s = context.unix_s()
     path = Path(args.file)

@@ -12,7 +12,8 @@ import argparse
 
 from dray.cli.base.arguments import add_format_flag, add_ready_timeout_flag
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import UsageError
 
 EXAMPLES = {
     "dray cluster upgrade dray-0.2.0-linux-amd64.tar.zst": "upgrade all nodes, and follow it",

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from dray.cli.core.storage_pruning import NodePrunePlan, NodeVolume, volume_display_name
 from dray.cli.dashboard.core.usage import service_key
-from dray.cli.views.changes import change_lines, is_replacement
+from dray.cli.views.changes import is_replacement
 from dray.cli.views.problems import format_scope
 from dray.cli.views.storage import prune_lines
-from dray.cli.views.text import enum_name, format_size, pluralize
 from dray.model import Availability, ServiceKey
+from dray.units import format_size
+from dray.views.text import change_lines, enum_name, pluralize
 
 if TYPE_CHECKING:
     from dray.views import PlannedAction, Service, ServiceChange, Silence

@@ -26,21 +26,18 @@ from dray.cli.views.jobs import job_lines, job_to_json
 from dray.cli.views.problems import problem_to_json
 from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import (
-    enum_name,
     format_age,
     format_condition,
     format_fault,
-    format_ports,
     format_reserved_cpu_and_memory,
-    format_size,
     format_timestamp,
     list_faults,
-    pluralize,
     task_state_label,
 )
 from dray.model import Event
+from dray.units import format_size
 from dray.views import Job, Node, Problem, Project, Service, SlotState, StorageAnswer, Task
-from dray.views.text import format_action
+from dray.views.text import enum_name, format_action, format_ports, pluralize
 
 if TYPE_CHECKING:
     from dray.cli.dashboard.core.cluster_state import ClusterObjects

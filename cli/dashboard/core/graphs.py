@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dray.cli.dashboard.core.page_locations import PageLocation
 from dray.cli.dashboard.core.page_state import Page
 from dray.cli.dashboard.core.styled_text import Line, Span, Tone
-from dray.cli.views.text import format_size
+from dray.units import format_size
 
 if TYPE_CHECKING:
     from dray.views import UsageHistory, UsageSeries

@@ -16,22 +16,19 @@ from dray.cli.views.jobs import JobsView
 from dray.cli.views.tables import Table
 from dray.cli.views.tasks import format_state_with_health, task_restart_count
 from dray.cli.views.text import (
-    CRASH_LOOP_LABEL,
-    enum_name,
     format_age,
     format_condition,
     format_cpu_millis,
     format_fault,
-    format_ports,
     format_reserved,
-    format_size,
     is_connected,
     list_faults,
-    pluralize,
 )
 from dray.cluster.problem_kinds import ProblemKind
 from dray.images import abbreviate_digests
+from dray.units import format_size
 from dray.views import SlotState
+from dray.views.text import CRASH_LOOP_LABEL, enum_name, format_ports, pluralize
 
 if TYPE_CHECKING:
     from dray.cli.dashboard.core.cluster_state import ClusterObjects

@@ -32,13 +32,9 @@ from dray.cli.tui.core.key_bindings import (
 )
 from dray.cli.tui.core.state import Command, Prompt
 from dray.cli.tui.core.verdict import summarize_health
-from dray.cli.views.text import (
-    format_condition,
-    format_cpu_millis,
-    format_size,
-    get_current_usage,
-    pluralize,
-)
+from dray.cli.views.text import format_condition, format_cpu_millis, get_current_usage
+from dray.units import format_size
+from dray.views.text import pluralize
 
 TERMINAL_WIDTH_FOR_SIDE_PANE_MIN: Final = (
     150  # from this width, details are beside the list, not below it

@@ -7,11 +7,11 @@ from typing import Final
 from dray.cli.dashboard.core.list_pages import summarize_slot_states
 from dray.cli.dashboard.core.styled_text import Span, Tone
 from dray.cli.tui.core.state import SessionState
-from dray.cli.views.text import format_condition, pluralize
+from dray.cli.views.text import format_condition
 from dray.cluster.problem_groups import describe_sites, group_problems
 from dray.model import Availability, NodeCondition
 from dray.views import SlotState
-from dray.views.text import join_truncated
+from dray.views.text import join_truncated, pluralize
 
 _NAMES_SHOWN_MAX: Final = 2
 

@@ -5,16 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from dray.access.authority import valid_until_unix_s
+from dray.access.certificate_info import valid_until_unix_s
 from dray.addresses import ADDRESSES_MAX, HostPort
-from dray.cli.base.exit_status import UsageError
-from dray.cli.views.text import enum_name
 from dray.client import Client, ClientLimits
 from dray.contexts.saved_context import SavedContext
 from dray.contexts.store import ContextStore
-from dray.errors import DrayError
+from dray.errors import DrayError, UsageError
 from dray.tls import Tls
 from dray.views import User
+from dray.views.text import enum_name
 
 _HOST_CHARS_IN_NAME_MAX: Final = 60  # characters of a host in a context's name
 _CLIENT_TIMEOUTS: Final = ClientLimits(call_s=5.0, attempt_s=5.0, unreachable_s=3.0)

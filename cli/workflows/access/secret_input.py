@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from dray.cli.base.exit_status import UsageError
+from dray.errors import UsageError
 
 PASSPHRASE_BYTES_MAX: Final = 4_096
 

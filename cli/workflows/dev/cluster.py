@@ -25,7 +25,7 @@ from dray.host.supervision.processes import DRAY, try_lock_file
 from dray.host.supervision.supervisor import RESTART_BACKOFF, ProcessSupervisor
 from dray.model import NodeCondition
 from dray.names import dns_label
-from dray.retry import Backoff
+from dray.utils.backoff import Backoff
 from dray.utils.polling import poll
 from dray.utils.processes import start_process
 from dray.utils.programs import PIPE, STDOUT

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.connection import open_client
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.file_sync.containers import ContainerSync
 from dray.cli.workflows.file_sync.core import WatchActions, WatchRule, plan_actions
-from dray.errors import DrayError
+from dray.errors import DrayError, UsageError
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context

@@ -9,13 +9,13 @@ from typing import Final
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.views.certificates import describe_certificate
-from dray.cli.views.text import pluralize
 from dray.client import Client
 from dray.clock import SystemClock
 from dray.cluster.certificates import RENEWAL_HOSTS_MAX, is_acme_issuer
 from dray.cluster.ingress import Acme, is_staging
 from dray.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unimplemented
 from dray.views import CertificateStatus, GetIngressResponse
+from dray.views.text import pluralize
 
 POLL_INTERVAL_S: Final = 0.5
 

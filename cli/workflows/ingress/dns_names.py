@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.base.arguments import add_format_flag, add_wait_flags, parse_duration_s
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
-from dray.errors import DeadlineExceeded, FailedPrecondition
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import DeadlineExceeded, FailedPrecondition, UsageError
 from dray.utils.utf8 import NotUtf8, decode_text
 
 if TYPE_CHECKING:

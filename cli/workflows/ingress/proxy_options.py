@@ -13,7 +13,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.exit_status import UsageError
 from dray.cluster.ingress import (
     ACME_URL,
     FALLBACK_IMAGE,
@@ -23,7 +22,7 @@ from dray.cluster.ingress import (
     ProxyOptions,
     proxy_options_of,
 )
-from dray.errors import DrayError, FailedPrecondition, NotFound
+from dray.errors import DrayError, FailedPrecondition, NotFound, UsageError
 from dray.model import NodeCondition
 from dray.names import TaskId
 from dray.utils.utf8 import NotUtf8, decode_text

@@ -8,14 +8,14 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.confirm import ask_yes_no
 from dray.cli.views.taints import TaintsView, describe_evictions, describe_update_risk, format_taint
-from dray.cli.views.text import pluralize
 from dray.client import Client, Write
-from dray.errors import FailedPrecondition, NotFound
+from dray.errors import FailedPrecondition, NotFound, UsageError
 from dray.model import ServiceKey, ServiceSpec, SlotKey, Taint, TaintEffect
 from dray.views import Node, RolloutState, SlotState, UpdateNodeResponse
+from dray.views.text import pluralize
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context

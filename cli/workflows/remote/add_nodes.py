@@ -16,7 +16,6 @@ from typing import Final
 from dray.addresses import ADDRESSES_MAX, HostPort, is_loopback
 from dray.cli.base.connection import open_client
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import UsageError
 from dray.cli.workflows.access.tokens import CreatedToken, create_token, read_ca_public_key
 from dray.cli.workflows.remote.bundles import (
     SEARCHED_DIRECTORIES,
@@ -49,7 +48,7 @@ from dray.clock import SystemClock
 from dray.cluster.fixed_phrases import NO_RESPONSE
 from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL, is_mesh_address
 from dray.cluster.ports import API_PORT
-from dray.errors import DrayError, FailedPrecondition
+from dray.errors import DrayError, FailedPrecondition, UsageError
 from dray.utils.polling import poll
 from dray.views import Node, TokenKind
 

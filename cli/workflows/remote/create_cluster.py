@@ -13,7 +13,6 @@ from typing import Any
 
 from dray.addresses import parse_host_port
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import UsageError
 from dray.cli.workflows.access.login import open_context_store, redeem_login_token
 from dray.cli.workflows.ingress.port_probes import describe_port_remedy
 from dray.cli.workflows.remote.setup_steps import (
@@ -28,7 +27,7 @@ from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL
 from dray.cluster.ports import API_PORT
 from dray.contexts.saved_context import SavedContext
 from dray.contexts.store import ContextStore
-from dray.errors import DrayError, FailedPrecondition, Unavailable
+from dray.errors import DrayError, FailedPrecondition, Unavailable, UsageError
 
 
 async def create_cluster(args: argparse.Namespace, context: Context, flags: Sequence[str]) -> None:

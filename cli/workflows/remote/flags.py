@@ -6,8 +6,8 @@ import argparse
 import re
 
 from dray.cli.base.arguments import parse_duration_s
-from dray.cli.base.exit_status import UsageError
 from dray.cli.workflows.nodes.flags import add_host_flags, add_nat_flag
+from dray.errors import UsageError
 
 
 def add_ssh_flags(parser: argparse.ArgumentParser) -> None:

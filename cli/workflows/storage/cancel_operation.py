@@ -8,7 +8,8 @@ from collections.abc import Iterator
 
 from dray.cli.base.connection import open_client, print_warnings
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import UsageError
 
 
 @contextlib.contextmanager

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dray.cli.base.exit_status import UsageError
-from dray.errors import DrayError
+from dray.errors import DrayError, UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client

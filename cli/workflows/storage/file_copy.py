@@ -18,8 +18,7 @@ from pathlib import Path
 from queue import Queue
 from typing import IO, TYPE_CHECKING, Final, TypeAlias
 
-from dray.cli.base.exit_status import UsageError
-from dray.errors import DrayError, ErrorCode, FailedPrecondition
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client

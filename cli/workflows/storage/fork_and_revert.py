@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable
 
 from dray.cli.base.connection import open_client, print_warnings
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
 from dray.client import Client, Write
-from dray.errors import DrayError, PeerMisbehaved
+from dray.errors import DrayError, PeerMisbehaved, UsageError
 from dray.units import format_duration
 from dray.views import RevertProjectDataResponse
 

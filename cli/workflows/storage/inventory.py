@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.exit_status import ExitCode, UsageError
-from dray.errors import DrayError, ErrorCode
+from dray.cli.base.exit_status import ExitCode
+from dray.errors import DrayError, ErrorCode, UsageError
 from dray.model import NodeCondition
 
 if TYPE_CHECKING:

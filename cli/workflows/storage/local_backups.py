@@ -18,8 +18,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
-from dray.cli.base.exit_status import UsageError
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest, UsageError
 from dray.views import CopyOptions, TaskTarget, VolumeTarget
 from dray.volume_archive.entries import (
     MANIFEST_HEADER,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from dray.cli.base.arguments import DEFAULT_WAIT_TIMEOUT
 from dray.cli.base.connection import open_client, print_warnings
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.core.storage_pruning import volume_display_name
 from dray.cli.terminal.transfer_progress import TransferDisplay
 from dray.cli.views.volume_replicas import format_loss
@@ -28,6 +28,7 @@ from dray.errors import (
     NotFound,
     PeerMisbehaved,
     Unavailable,
+    UsageError,
 )
 from dray.units import parse_duration
 

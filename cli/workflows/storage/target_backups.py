@@ -11,13 +11,13 @@ from dataclasses import dataclass, replace
 
 from dray.cli.base.connection import open_client, print_warnings
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.transfer_progress import TransferDisplay
 from dray.cli.views.backups import BackupsView, describe_restore, format_backup, format_saved
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
 from dray.client import Client, Write
 from dray.clock import SystemClock
-from dray.errors import DrayError, NotFound
+from dray.errors import DrayError, NotFound, UsageError
 from dray.restic.selection import parse_moment
 from dray.views import BackupSelection, RestoreVolumeResponse
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from dray.access.registry_logins import read_registry_credentials
 from dray.cli.base.arguments import select_files
 from dray.cli.base.connection import open_client
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.confirm import require_confirmation
 from dray.cli.terminal.status_line import StatusLine
 from dray.cli.workflows.takeover.loading import ProjectFiles, describe_choices, find_project
@@ -23,7 +23,7 @@ from dray.cli.workflows.takeover.views import TakeoverPlanView, describe_way_bac
 from dray.client import Write
 from dray.clock import SystemClock
 from dray.deploy.removed import retry_after_removal
-from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound
+from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, UsageError
 from dray.images import registry_of
 from dray.utils.polling import poll
 from dray.views import Takeover, TakeoverPhase

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.base.arguments import has_compose_meaning
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import OutputFormat
-from dray.cli.views.changes import ChangesView, change_lines, change_summary_lines
+from dray.cli.views.changes import ChangesView, change_summary_lines
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.rollout.starts import StartTracker
 from dray.deploy.waiting import (
@@ -22,6 +22,7 @@ from dray.deploy.waiting import (
 )
 from dray.utils.terminal_text import can_redraw, hides_progress
 from dray.views import ChangeKind
+from dray.views.text import change_lines
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.status_line import StatusLine
 from dray.cli.views.rebalancing import RebalanceRunView
-from dray.cli.views.text import pluralize
+from dray.views.text import pluralize
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context

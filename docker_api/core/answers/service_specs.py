@@ -7,13 +7,7 @@ from typing import Any, Final, TypeAlias
 
 from dray.cluster.port_ranges import expand_ports
 from dray.docker_api.core.answers.containers import CONTAINER_FIELD_GETTERS
-from dray.docker_api.core.names import (
-    IMAGE_LABEL,
-    STANDALONE_SERVICES_PROJECT,
-    ProjectResources,
-    add_stack_label,
-    swarm_service_name,
-)
+from dray.docker_api.core.names import IMAGE_LABEL, ProjectResources, add_stack_label
 from dray.docker_api.core.original_format import ORIGINAL_FORMAT_LABEL, restore_original_format
 from dray.docker_api.core.values import Json, derive_object_id, to_nanoseconds
 from dray.model import (
@@ -26,6 +20,7 @@ from dray.model import (
     ServiceSpec,
     UpdatePolicy,
 )
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, swarm_service_name
 
 _FieldGetter: TypeAlias = Callable[[ServiceSpec, ProjectResources], Any]
 _RESTART_CONDITION_NAMES: Final = {

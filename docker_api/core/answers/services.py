@@ -10,7 +10,7 @@ from typing import Final
 from dray.cluster.revisions import build_rollback_spec
 from dray.docker_api.core.answers.service_specs import service_spec_to_json
 from dray.docker_api.core.entries import Entry
-from dray.docker_api.core.names import ProjectResources, swarm_service_id, swarm_service_name
+from dray.docker_api.core.names import ProjectResources
 from dray.docker_api.core.values import Json, derive_object_id, format_timestamp
 from dray.model import (
     JOB_KINDS,
@@ -20,6 +20,7 @@ from dray.model import (
     ServiceRecord,
     ServiceSpec,
 )
+from dray.templates.swarm import swarm_service_id, swarm_service_name
 from dray.views import Rollout, RolloutState, Service, SlotState
 
 _UPDATE_STATE_BY_ROLLOUT_STATE: Final = {

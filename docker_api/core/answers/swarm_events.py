@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from dray.docker_api.core.entries import Filters
-from dray.docker_api.core.names import swarm_service_id, swarm_service_name
 from dray.docker_api.core.values import Json
 from dray.model import Event, EventKind
+from dray.templates.swarm import swarm_service_id, swarm_service_name
 
 _EVENT_TYPE_BY_KIND: Final = {EventKind.SERVICE: "service", EventKind.NODE: "node"}
 _ACTION_BY_REASON: Final = {

@@ -12,12 +12,7 @@ from dray.cluster.port_ranges import expand_ports
 from dray.docker_api.core.answers.cluster_objects import build_task_network_json
 from dray.docker_api.core.answers.service_specs import service_spec_to_json
 from dray.docker_api.core.entries import Entry
-from dray.docker_api.core.names import (
-    ProjectResources,
-    add_stack_label,
-    swarm_service_id,
-    swarm_service_name,
-)
+from dray.docker_api.core.names import ProjectResources, add_stack_label
 from dray.docker_api.core.task_history import get_api_task_id, is_awaiting_restart
 from dray.docker_api.core.values import Json, format_timestamp
 from dray.model import (
@@ -31,6 +26,7 @@ from dray.model import (
     PublishMode,
     ServiceRecord,
 )
+from dray.templates.swarm import swarm_service_id, swarm_service_name
 from dray.views import SlotState, Task
 
 _SWARM_STATE_BY_ATTEMPT_STATE: Final = {

@@ -2893,39 +2893,27 @@ class OpenRelay(_message.Message):
 
     @_builtins.property
     def inspect_data(self) -> Global___DataQuery:
-        """Report what some volumes and host paths contain.
-        python: last
-        """
+        """Report what some volumes and host paths contain."""
 
     @_builtins.property
     def directory(self) -> _directories_pb2.DirectoryCommand:
-        """Work on a local directory of a project.
-        python: last
-        """
+        """Work on a local directory of a project."""
 
     @_builtins.property
     def reboot_host(self) -> Global___RebootOrder:
-        """Reboot the host; FAILED_PRECONDITION: it cannot.
-        python: last
-        """
+        """Reboot the host; FAILED_PRECONDITION: it cannot."""
 
     @_builtins.property
     def compose(self) -> _takeover_pb2.ComposeCommand:
-        """Report, stop or start the containers of `docker compose`.
-        python: last
-        """
+        """Report, stop or start the containers of `docker compose`."""
 
     @_builtins.property
     def inspect_layer(self) -> Global___LayerQuery:
-        """Look for databases in a task's container, outside its mounts.
-        python: last
-        """
+        """Look for databases in a task's container, outside its mounts."""
 
     @_builtins.property
     def check_address(self) -> _entry_pb2.FloatingAddress:
-        """Check a new floating address; NOT_FOUND: it is on another network; ALREADY_EXISTS: in use.
-        python: last
-        """
+        """Check a new floating address; NOT_FOUND: it is on another network; ALREADY_EXISTS: in use."""
 
     @_builtins.property
     def transfer(self) -> _replication_pb2.TransferGrant:

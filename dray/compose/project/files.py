@@ -12,14 +12,6 @@ from dray.compose.schema.xdray_keys import X_DRAY_KEY
 from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
 from dray.model import ConfigSpec, SecretSpec, VolumeSpec
 
-__all__ = [
-    "CONFIG_OR_SECRET_BYTES_MAX",
-    "convert_config",
-    "convert_secret",
-    "convert_volume",
-    "skip_if_content_missing",
-]
-
 _CONTENT_SOURCE_KEYS: Final = ("file", "environment", "content")
 
 

@@ -25,15 +25,6 @@ from dray.compose.schema.value_types import (
     with_doc_note,
 )
 
-__all__ = [
-    "COMPOSE_FILE_TYPE",
-    "WINDOWS_ONLY_REASON",
-    "ValueType",
-    "find_type",
-    "key_paths",
-    "walk_types",
-]
-
 WINDOWS_ONLY_REASON: Final = "it is for Windows containers"
 _SINGLE_INTERFACE_REASON: Final = "a container has a single interface, on dray's network"
 _MANAGED_NETWORK_REASON: Final = "dray manages all networks itself"

@@ -15,8 +15,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dray.compose.schema.keys import COMPOSE_FILE_TYPE, WINDOWS_ONLY_REASON, ValueType
-from dray.compose.schema.value_types import KeySupport, SupportStatus, ValueSupport
+from dray.compose.schema.keys import COMPOSE_FILE_TYPE, WINDOWS_ONLY_REASON
+from dray.compose.schema.value_types import KeySupport, SupportStatus, ValueSupport, ValueType
 from dray.compose.schema.xdray_keys import (
     MOUNT_KEYS,
     PROJECT_KEYS,

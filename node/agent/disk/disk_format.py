@@ -41,23 +41,6 @@ from dray.node.agent.core.stop_gate import StopCause
 from dray.node.agent.core.task import TaskState
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 
-__all__ = [
-    "Identity",
-    "NodeConfig",
-    "StoredTasks",
-    "pack_assignment",
-    "pack_config",
-    "pack_identity",
-    "pack_network",
-    "pack_task",
-    "pack_tasks",
-    "unpack_assignment",
-    "unpack_config",
-    "unpack_identity",
-    "unpack_network",
-    "unpack_tasks",
-]
-
 FORMAT_VERSION: Final = 1
 
 

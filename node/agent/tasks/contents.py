@@ -28,8 +28,6 @@ from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredential
 from dray.node.system.files import make_directory
 from dray.templates.swarm import TemplateProblem, called_file_functions
 
-__all__ = ["Content", "ContentFileStore", "ContentSource", "TemplateRenderer", "parse_credentials"]
-
 TemplateRenderer: TypeAlias = Callable[
     [bytes, Mapping[str, bytes], Mapping[str, bytes]], bytes | TemplateProblem
 ]

@@ -25,8 +25,9 @@ from dray.node.agent.core.container_request import format_attempt_container_name
 from dray.node.agent.core.task import TaskState
 from dray.node.runtime.failures import EngineObject
 from dray.node.runtime.interface import Container, Runtime
-from dray.node.system.files import read_file, write_file
+from dray.node.system.files import read_file
 from dray.node.system.signals import ChangeSignal
+from dray.utils.atomic_files import write_file
 
 CHECK_INTERVAL_S: Final = 3.0
 CHECK_TIMEOUT_S: Final = 6.0  # by then the runtime has recorded that a response is overdue

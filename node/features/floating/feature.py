@@ -16,8 +16,9 @@ from dray.node.daemon.node import Feature, Node
 from dray.node.network.core.table.return_path import derive_zone
 from dray.node.session.relays import Relay
 from dray.node.session.reports import SendToLeader
-from dray.node.system.files import read_file, write_file
+from dray.node.system.files import read_file
 from dray.node.system.signals import ChangeSignal
+from dray.utils.atomic_files import write_file
 from dray.views import EntryConfig, FloatingAddress, FloatingConfig, FloatingProblem, FloatingReport
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.cluster.node_messages import ProjectImageRequest, TaskImageTarget
+from dray.cluster.relay_messages import ProjectImageRequest, TaskImageTarget
 from dray.errors import (
     DrayError,
     FailedPrecondition,

@@ -14,8 +14,9 @@ from dray.model import AttemptState, Health
 from dray.node.core.site_reachability import has_lost_all_sites
 from dray.node.daemon.node import Feature, Node
 from dray.node.session.reports import SendToLeader
-from dray.node.system.files import read_file, write_file
+from dray.node.system.files import read_file
 from dray.node.system.signals import ChangeSignal, wait_at_most
+from dray.utils.atomic_files import write_file
 from dray.utils.polling import poll
 from dray.views import EntryConfig, EntryReport
 

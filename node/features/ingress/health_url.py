@@ -10,8 +10,9 @@ from pathlib import Path
 
 from dray.errors import FailedPrecondition, Unavailable
 from dray.node.features.ingress import health_server
-from dray.node.system.files import lock_directory, make_directory, read_file, write_file
+from dray.node.system.files import lock_directory, make_directory, read_file
 from dray.node.system.systemd import start_detached
+from dray.utils.atomic_files import write_file
 
 
 def update_health_url(directory: Path, port: int, *, is_passing: bool | None) -> bool:

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
 from dray.cluster.metrics import Sample
-from dray.cluster.node_messages import MetricsQuery
+from dray.cluster.relay_messages import MetricsQuery
 from dray.daemon.metrics_server import MetricsServer
 from dray.model import RouteRequests
 from dray.names import TaskId

@@ -10,9 +10,9 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.mesh import is_mesh_address
-from dray.cluster.node_messages import MembersQuery
 from dray.cluster.port_reports import PortQuery
 from dray.cluster.ports import PEER_PORT, STORE_PORT
+from dray.cluster.relay_messages import MembersQuery
 from dray.daemon.log import Logger
 from dray.daemon.tasks import wait_for_first
 from dray.errors import DrayError

@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from dray.cluster.node_messages import RebootOrder
+from dray.cluster.relay_messages import RebootOrder
 from dray.errors import FailedPrecondition
 from dray.machine.upgrade_job import UpgradeJob
 from dray.node.daemon.node import Feature, Node

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from dray.cluster.node_messages import DaemonLogsQuery
+from dray.cluster.relay_messages import DaemonLogsQuery
 from dray.node.daemon.node import Feature, Node
 from dray.node.session.relays import Relay
 

@@ -14,7 +14,7 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.bundle.directory import BundleDirectory
 from dray.clock import Clock
-from dray.cluster.node_messages import BundleArchive
+from dray.cluster.relay_messages import BundleArchive
 from dray.cluster.upgrade_rules import BUNDLE_BYTES_MAX
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
 from dray.daemon.failures import log_failure

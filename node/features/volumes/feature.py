@@ -15,7 +15,8 @@ from typing import IO, Final
 
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory, TunnelConnection
-from dray.cluster.node_messages import LayerQuery, TaskLayer
+from dray.cluster.node_messages import TaskLayer
+from dray.cluster.relay_messages import LayerQuery
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport, ReplicaSession
 from dray.convert import from_proto
 from dray.daemon.failures import log_failure

@@ -44,23 +44,6 @@ from dray.node.network.core.table.isolation import derive_mac_address
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
 from dray.node.network.core.wireguard import WIREGUARD_BYTES, list_key_numbers
 
-__all__ = [
-    "ENCAPSULATION_BYTES",
-    "REQUIRED_SYSCTLS",
-    "UNREACHABLE_ROUTE_METRIC",
-    "VXLAN_VNI",
-    "RepairPlan",
-    "RepairStep",
-    "RepairStepKind",
-    "build_address_layout",
-    "count_wireguard_bytes",
-    "derive_tunnel_mac",
-    "desired_docker_network",
-    "plan_network_repairs",
-    "plan_peer_changes",
-    "to_host_routes",
-]
-
 VXLAN_VNI: Final = 7_777
 MTU_MIN: Final = 1_280  # bytes; below it common programs and protocols fail
 _REJECT_ROUTE_METRIC: Final = 9_998  # of the route for addresses that no node has

@@ -18,7 +18,8 @@ from dray.machine.tools import run_tool
 from dray.node.network.floating import core, host
 from dray.node.network.floating.core import Candidacy, VirtualRouter
 from dray.node.network.floating.keepalived import Keepalived, find_program
-from dray.node.system.files import make_directory, read_file, write_file
+from dray.node.system.files import make_directory, read_file
+from dray.utils.atomic_files import write_file
 
 CHECK_INTERVAL_S: Final = 10.0
 

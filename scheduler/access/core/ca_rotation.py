@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dray.access.authority import read_ca_ids
+from dray.access.certificate_info import read_ca_ids
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.store.core.records import AuthorityRecord, SigningKey

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import parse_qsl, urlencode
 
-from dray.access.authority import read_issuer_id
+from dray.access.certificate_info import read_issuer_id
 from dray.access.identity import Identity, IdentityKind
 from dray.errors import FailedPrecondition, PermissionDenied
 from dray.scheduler.access.core.permissions import Caller

@@ -11,7 +11,7 @@ import dataclasses
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from dray.access.authority import read_ca_ids
+from dray.access.certificate_info import read_ca_ids
 from dray.names import SchedulerId
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from dray.clock import Clock
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DrayError
 from dray.model import Autoscale, QueueTarget, ServiceKey
 from dray.scheduler.features.autoscaling.prometheus import ServingTaskLookup, query_prometheus

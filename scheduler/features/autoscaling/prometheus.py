@@ -12,7 +12,7 @@ from functools import cache
 from typing import Final
 from urllib.parse import SplitResult, quote, urlsplit
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.model import PrometheusTarget
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.scaling.metric_values import (

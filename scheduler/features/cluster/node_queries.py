@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from dray.api.v1 import cluster_pb2
-from dray.cluster.node_messages import MembersQuery, OpenRelay
+from dray.cluster.relay_messages import MembersQuery, OpenRelay
 from dray.convert import from_proto
 from dray.errors import (
     DeadlineExceeded,

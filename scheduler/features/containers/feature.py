@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, stream_pb2, types_pb2
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PeerMisbehaved
 from dray.names import NodeId

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.convert import from_proto
 from dray.daemon.log_search import LinePattern
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, NotLeader

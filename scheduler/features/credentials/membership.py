@@ -9,15 +9,9 @@ import dataclasses
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from dray.access.authority import (
-    PublicKey,
-    get_ca_subject_name,
-    private_key_to_pem,
-    read_issuer_id,
-    valid_until_unix_s,
-    verify_issuer,
-)
+from dray.access.authority import PublicKey, get_ca_subject_name, private_key_to_pem, verify_issuer
 from dray.access.ca_rotation import build_cross_signed_chain
+from dray.access.certificate_info import read_issuer_id, valid_until_unix_s
 from dray.access.identity import Identity, IdentityKind
 from dray.access.key_proof import compute_key_digest, verify_request
 from dray.access.token import compute_token_id

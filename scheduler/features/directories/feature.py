@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from dray.api.v1 import cluster_pb2
 from dray.cluster.directories import is_digest, make_directory_volume_name
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.convert import from_proto, to_proto
 from dray.daemon.failures import log_failure
 from dray.errors import (

@@ -7,7 +7,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from dray.clock import sleep_in_step
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.images import IMAGES_PER_QUERY_MAX, full_name, registry_of, repository_of

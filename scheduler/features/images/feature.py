@@ -9,7 +9,8 @@ from typing import Any, Final
 
 from dray.access.allowances import may_use_node_image
 from dray.api.v1 import cluster_pb2, types_pb2
-from dray.cluster.node_messages import OpenRelay, ProjectImageRequest, PullProgress
+from dray.cluster.node_messages import PullProgress
+from dray.cluster.relay_messages import OpenRelay, ProjectImageRequest
 from dray.convert import from_proto, to_proto
 from dray.errors import InvalidRequest, PeerMisbehaved, PermissionDenied, ResourceExhausted
 from dray.image_archive import compute_chain_ids

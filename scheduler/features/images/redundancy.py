@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from dray.clock import sleep_in_step
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DrayError, FailedPrecondition, NotFound, ResourceExhausted
 from dray.images import abbreviate_digests
 from dray.machine.disk_space import free_bytes_min

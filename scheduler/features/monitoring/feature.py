@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from dray.cluster.metrics import METRICS_BYTES_MAX, MetricsDocument, Sample
-from dray.cluster.node_messages import MetricsQuery, OpenRelay
+from dray.cluster.relay_messages import MetricsQuery, OpenRelay
 from dray.errors import NotFound, PeerMisbehaved, Unavailable
 from dray.names import NodeId, TaskId
 from dray.scheduler.application.feature import Application

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.cluster.node_messages import OpenRelay
 from dray.cluster.problem_kinds import ProblemKind
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DrayError
 from dray.model import ServiceKey
 from dray.names import NodeId, run_name

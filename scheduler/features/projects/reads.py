@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from dray.api.v1 import cluster_pb2
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.convert import to_bytes
 from dray.errors import DrayError, InvalidRequest, NotFound
 from dray.model import (

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from dray.api.v1 import cluster_pb2
-from dray.cluster.node_messages import OpenRelay, RebootOrder
+from dray.cluster.relay_messages import OpenRelay, RebootOrder
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, NotLeader
 from dray.model import EventKind, EventLevel

@@ -10,7 +10,7 @@ from typing import Final
 
 from dray.api.v1 import cluster_pb2
 from dray.cluster.ingress import PROXY
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DrayError
 from dray.images import IMAGES_PER_QUERY_MAX
 from dray.model import GLOBAL_KINDS, PullPolicy, ServiceKey, ServiceRecord

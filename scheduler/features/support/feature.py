@@ -9,7 +9,7 @@ import json
 from typing import Final
 
 from dray.api.v1 import cluster_pb2
-from dray.cluster.node_messages import DaemonLogsQuery, OpenRelay
+from dray.cluster.relay_messages import DaemonLogsQuery, OpenRelay
 from dray.cluster.support import COMPRESSED_BYTES_MAX
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
 from dray.scheduler.access.core.permissions import Right

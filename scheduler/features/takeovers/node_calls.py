@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DeadlineExceeded, PeerMisbehaved
 from dray.names import NodeId
 from dray.scheduler.state.core.interfaces import RelayBroker

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Mapping
 from functools import partial
 from typing import Final
 
-from dray.cluster.node_messages import BundleArchive, OpenRelay
+from dray.cluster.relay_messages import BundleArchive, OpenRelay
 from dray.cluster.upgrades import UpgradeOrder, UpgradeStep
 from dray.convert import CHUNK_BYTES_MAX
 from dray.errors import DrayError

@@ -13,7 +13,8 @@ from typing import Protocol, TypeAlias
 
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupReport, TunnelData
-from dray.cluster.node_messages import OpenRelay, PullProgress, TaskLayer
+from dray.cluster.node_messages import PullProgress, TaskLayer
+from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.replication import ReplicaCommand, ReplicaReport
 from dray.cluster.transfers import TransferReport, TransferRoute
 from dray.model import (

@@ -28,10 +28,10 @@ from dray.errors import (
     PermissionDenied,
     Unavailable,
 )
-from dray.retry import Backoff
 from dray.scheduler.store.etcd.messages import FailureKind, classify_failure, refusal_error
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import ETCD_PINGS, Tls, client_channel
+from dray.utils.backoff import Backoff
 from dray.utils.grpc_text import describe_grpc_failure
 
 # The largest response is to a conflict: 128 compared keys of at most 1.5 MiB each.

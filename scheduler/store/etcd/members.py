@@ -23,11 +23,11 @@ from dray.errors import (
     NotFound,
     Unavailable,
 )
-from dray.retry import Backoff
 from dray.scheduler.store.etcd.calls import CallEffect, EtcdEndpointPool, EtcdMethod, EtcdTimeouts
 from dray.scheduler.store.etcd.messages import UNHEALTHY_CLUSTER_MESSAGE
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
+from dray.utils.backoff import Backoff
 from dray.utils.polling import poll
 
 _MEMBER_LIST_METHOD: Final[EtcdMethod[pb.MemberListRequest, pb.MemberListResponse]] = EtcdMethod(

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from dray.access.authority import create_csr, generate_private_key, private_key_to_pem, read_ca_ids
+from dray.access.authority import create_csr, generate_private_key, private_key_to_pem
+from dray.access.certificate_info import read_ca_ids
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.access.token import Token
 from dray.clock import SystemClock

@@ -14,7 +14,7 @@ from dray.access.authority import CertificateAuthority
 from dray.addresses import HostPort
 from dray.client import Client, ClientLimits
 from dray.clock import SystemClock
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.daemon.log import get_logger
 from dray.errors import DrayError, NotLeader, Unavailable
 from dray.model import (

@@ -7,11 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.access.authority import (
-    CertificateAuthority,
-    read_ca_ids,
-    read_issuer_id,
-)
+from dray.access.authority import CertificateAuthority
+from dray.access.certificate_info import read_ca_ids, read_issuer_id
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.names import SchedulerId

@@ -13,7 +13,7 @@ import pytest
 from dray.cli.workflows.wait import drained
 from dray.cli.workflows.wait.drained import predict_drain_problems
 from dray.client import Client, ClientLimits, Write
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import InvalidRequest, RevisionConflict, Unavailable
 from dray.model import (
     AttemptReport,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from dray.cluster.node_messages import AssignmentPush
-from dray.convert.node_messages import from_bytes, to_bytes
+from dray.convert.codec import from_bytes, to_bytes
 from dray.node.agent.core.assignment import AssignmentContext, validate_assignment
 from dray.node.session.held_assignment import HeldAssignment
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push

@@ -14,7 +14,7 @@ import pytest
 from dray.cli.views.lists import HistoryView
 from dray.cli.workflows.storage.cleanup import fetch_needed_images
 from dray.client import Write
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.deploy.images.image_pins import pin_images
 from dray.errors import FailedPrecondition, ResourceExhausted
 from dray.images import DISK_FULL_KEY, SPACE_FREED_KEY, imported_reference

@@ -10,7 +10,8 @@ import pytest
 from dray.cli.app import main
 from dray.cli.base.exit_status import ExitCode
 from dray.client import Client
-from dray.cluster.node_messages import OpenRelay, PullProgress
+from dray.cluster.node_messages import PullProgress
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DrayError, InvalidRequest, NotFound, Unavailable, Unimplemented
 from dray.views import ImageFetch
 from tests.contract.client.rig import cluster, project_of, running, with_nodes

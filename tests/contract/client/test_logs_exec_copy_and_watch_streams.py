@@ -13,7 +13,7 @@ import pytest
 import dray.client.streams
 from dray.addresses import HostPort
 from dray.client import Client, ExecSession, SyncClient
-from dray.cluster.node_messages import MembersQuery, OpenRelay
+from dray.cluster.relay_messages import MembersQuery, OpenRelay
 from dray.errors import (
     DrayError,
     FailedPrecondition,

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from dray.client import Client
-from dray.docker_api.core.names import swarm_service_id
 from dray.docker_api.reads import ReadHandlers
 from dray.model import (
     Event,
@@ -25,7 +24,7 @@ from dray.model import (
     ServiceModeKind,
     UpdatePolicy,
 )
-from dray.templates.swarm import PlaceholderValues, expand_placeholders
+from dray.templates.swarm import PlaceholderValues, expand_placeholders, swarm_service_id
 from dray.views import Service
 from tests.contract.client.rig import cluster, events, project_of
 from tests.contract.docker_api.docker_cli import docker, run_docker

@@ -24,7 +24,7 @@ from dray.host.supervision.foreground import run_daemons
 from dray.host.supervision.processes import DRAY
 from dray.host.supervision.services import ForegroundServiceManager, control_socket_path
 from dray.host.supervision.supervisor import ProcessSupervisor
-from dray.retry import Backoff
+from dray.utils.backoff import Backoff
 from tests.support.deadlines import HANG_TIMEOUT_S
 
 NO_RELEASE = Path("/nonexistent/bin/python")

@@ -15,7 +15,7 @@ import pytest
 from dray.cli.workflows.dev.cluster import create_supervisor
 from dray.errors import FailedPrecondition
 from dray.host.supervision.daemons import Program
-from dray.retry import Backoff
+from dray.utils.backoff import Backoff
 
 QUICK = Backoff(first_s=0.01, max_s=0.02)
 LIMIT_S = 20.0

@@ -12,18 +12,13 @@ import grpc
 import pytest
 from structlog.testing import capture_logs
 
-from dray.access.authority import (
-    CertificateAuthority,
-    create_csr,
-    generate_private_key,
-    read_issuer_id,
-)
-from dray.access.certificate_info import read_validity
+from dray.access.authority import CertificateAuthority, create_csr, generate_private_key
+from dray.access.certificate_info import read_issuer_id, read_validity
 from dray.access.files import write_certificate
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, IdentityKind
 from dray.api.v1 import node_pb2, node_pb2_grpc
 from dray.client import Client
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.daemon.log import get_logger
 from dray.errors import PermissionDenied, Unavailable
 from dray.names import NodeId, id_bytes, id_text

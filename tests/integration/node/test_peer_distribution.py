@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.clock import SystemClock
-from dray.cluster.node_messages import OpenRelay, TaskImageTarget
+from dray.cluster.relay_messages import OpenRelay, TaskImageTarget
 from dray.cluster.upgrades import UpgradeOrder, UpgradeStep
 from dray.daemon.log import get_logger
 from dray.errors import ResourceExhausted, Unavailable

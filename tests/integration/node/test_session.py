@@ -16,13 +16,8 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.clock import SystemClock
-from dray.cluster.node_messages import (
-    AssignmentPush,
-    AssignmentUnchanged,
-    Down,
-    OpenRelay,
-    PullProgress,
-)
+from dray.cluster.node_messages import AssignmentPush, AssignmentUnchanged, Down, PullProgress
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import NotFound
 from dray.model import (
     Assignment,

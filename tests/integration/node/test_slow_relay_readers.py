@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import Unavailable
 from dray.node.session import relays
 from dray.views import StorageQuery

@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from dray.api.v1 import node_pb2, state_pb2, stream_pb2
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.convert import from_proto, to_proto
 from dray.errors import NotLeader, Unavailable
 from dray.model import (

@@ -14,7 +14,7 @@ import pytest
 
 from dray.clock import SystemClock
 from dray.cluster.backup_jobs import BackupCredentials, BackupJob, BackupReport
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.transfers import TransferGrant
 from dray.errors import NotFound, PeerMisbehaved, ResourceExhausted, Unavailable
 from dray.node.features.volumes import feature

@@ -15,10 +15,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.cli.base.exit_status import UsageError
 from dray.cli.workflows.storage import local_backups
 from dray.daemon.log import get_logger
-from dray.errors import DrayError, FailedPrecondition, Unavailable
+from dray.errors import DrayError, FailedPrecondition, Unavailable, UsageError
 from dray.model import VolumeSpec
 from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes import staging

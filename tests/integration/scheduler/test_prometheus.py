@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.model import PrometheusTarget
 from dray.scheduler.features.autoscaling.prometheus import query_prometheus
 from dray.scheduler.planning.reconcile import AssignedTask

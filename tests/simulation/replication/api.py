@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from dray.api.v1 import backup_pb2, types_pb2
 from dray.api.v1 import cluster_pb2 as rpc
 from dray.cluster.backup_jobs import StoredSnapshot
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.names import ID_BYTES
 from dray.scheduler.commands.commit import Committer, WriteIntent
 from dray.scheduler.commands.core.draft import WriteContext

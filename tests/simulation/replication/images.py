@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import NotFound, Unavailable
 from dray.images import HELD_LAYERS_KEY
 from dray.views import ImageInfo, ImageLookup

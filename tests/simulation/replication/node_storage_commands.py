@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from dray.cluster.backup_jobs import BackupJob, BackupReport, SavedSnapshot, StoredSnapshot
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import FailedPrecondition, NotFound
 from dray.views import StorageAnswer, StorageRemoved, StoredVolume
 from dray.volume_archive.entries import MANIFEST_HEADER, FileEntry, FileKind

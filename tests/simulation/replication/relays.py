@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
 from dray.errors import DrayError, Unavailable
 from dray.names import NodeId

@@ -15,7 +15,8 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
 from dray.errors import DrayError
-from dray.restic.repository import Repository, RepositoryAccess
+from dray.restic.access import RepositoryAccess
+from dray.restic.repository import Repository
 
 PASSWORD = "correct horse 7"
 TAGS = ("dray", "volume=shop/db")

@@ -16,7 +16,6 @@ from rich.console import Console
 
 from dray.cli.app import main
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import UsageError
 from dray.cli.base.settings import CliSettings
 from dray.cli.base.targets import ServiceTarget, parse_services, parse_target
 from dray.cli.commands.cp import _parse_remote_path
@@ -28,13 +27,7 @@ from dray.cli.views.changes import update_batch_lines
 from dray.cli.views.log_lines import LogLineFormatter
 from dray.cli.views.status_and_explain import ExplainView, scaling_lines
 from dray.cli.views.tasks import container_ids
-from dray.cli.views.text import (
-    format_age,
-    format_cpu_millis,
-    format_size,
-    format_timestamp,
-    pluralize,
-)
+from dray.cli.views.text import format_age, format_cpu_millis, format_timestamp
 from dray.cli.views.top_state import TopState
 from dray.cli.workflows.storage.file_copy import TarStream, unpack_archive
 from dray.compose import Loaded, LoadRequest, load
@@ -44,7 +37,7 @@ from dray.deploy.deployment import (
     apply_scale_overrides,
     select_services,
 )
-from dray.errors import AlreadyExists, FailedPrecondition, NotFound
+from dray.errors import AlreadyExists, FailedPrecondition, NotFound, UsageError
 from dray.files import DiskFiles
 from dray.model import (
     AttemptState,
@@ -55,6 +48,7 @@ from dray.model import (
     ServiceModeKind,
     ServiceRevision,
 )
+from dray.units import format_size
 from dray.views import (
     ChangeKind,
     ExplainServiceResponse,
@@ -67,6 +61,7 @@ from dray.views import (
     SlotState,
     TaskTarget,
 )
+from dray.views.text import pluralize
 from tests.support.builders import a_service, a_slot, task_id
 from tests.unit.cli.views.builders import NOW_S, a_node_view, a_service_view, a_task_view
 

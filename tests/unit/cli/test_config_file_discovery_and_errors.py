@@ -13,9 +13,10 @@ import yaml
 
 from dray.cli.app import main
 from dray.cli.base.arguments import add_compose_flags, select_files
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.compose import Loaded, LoadRequest, load
 from dray.deploy.files import build_load_request
+from dray.errors import UsageError
 from tests.support.compose_cases.files import MemoryFiles
 
 Capture = pytest.CaptureFixture[str]

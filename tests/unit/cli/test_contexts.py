@@ -15,14 +15,14 @@ import pytest
 from dray.addresses import HostPort
 from dray.cli.app import main
 from dray.cli.base.context import Context, reload_context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import CliSettings
 from dray.cluster.ports import API_PORT
 from dray.contexts import renewal
 from dray.contexts.managers import list_managers
 from dray.contexts.saved_context import SavedContext
 from dray.contexts.store import ContextStore, config_directory
-from dray.errors import FailedPrecondition
+from dray.errors import FailedPrecondition, UsageError
 from dray.views import ResponseHeader
 
 NOW_S = 1_700_000_000.0

@@ -19,7 +19,7 @@ from dray.addresses import HostPort
 from dray.cli.app import main
 from dray.cli.base import connection as session
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError, exit_code_of
+from dray.cli.base.exit_status import ExitCode, exit_code_of
 from dray.cli.base.settings import CliSettings
 from dray.cli.parser.aliases import expand_aliases
 from dray.cli.parser.builder import build_parser, import_command
@@ -32,6 +32,7 @@ from dray.errors import (
     InternalError,
     InvalidRequest,
     Unavailable,
+    UsageError,
 )
 
 Capture = pytest.CaptureFixture[str]

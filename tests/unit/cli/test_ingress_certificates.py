@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.base.exit_status import UsageError
 from dray.cli.views.certificates import describe_certificate
 from dray.cli.workflows.ingress.proxy_options import parse_acme_settings
+from dray.errors import UsageError
 from dray.views import CertificateStatus
 
 NOW_S, DAY_S = 1e9, 86_400.0

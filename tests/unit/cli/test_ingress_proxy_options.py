@@ -6,7 +6,6 @@ import argparse
 
 import pytest
 
-from dray.cli.base.exit_status import UsageError
 from dray.cli.commands.ingress import add_arguments
 from dray.cli.workflows.ingress.proxy_options import (
     ProxySetup,
@@ -22,6 +21,7 @@ from dray.cluster.ingress import (
     proxy_options_of,
     proxy_project,
 )
+from dray.errors import UsageError
 from dray.model import NodeCondition
 from dray.views import ImageInfo, ListNodesResponse, Node
 from tests.support.builders import a_node

@@ -15,10 +15,9 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import UsageError
 from dray.cli.base.settings import CliSettings
 from dray.cli.workflows.nodes import deregistration as registry
-from dray.errors import NotFound, PermissionDenied, Unavailable
+from dray.errors import NotFound, PermissionDenied, Unavailable, UsageError
 from dray.tls import TlsFiles
 
 OWN, PERSONS = HostPort("192.0.2.1", 7400), HostPort("192.0.2.9", 7400)

@@ -11,10 +11,11 @@ from types import SimpleNamespace
 import pytest
 
 from dray.cli.base.context import Context
-from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import CliSettings
 from dray.cli.commands.cluster import rebalance
 from dray.cli.workflows.wait import rebalanced
+from dray.errors import UsageError
 from dray.model import RebalanceMode
 from dray.names import RequestId
 from dray.views import (

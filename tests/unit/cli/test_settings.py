@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli.base.exit_status import UsageError
 from dray.cli.base.settings import CliSettings, OutputFormat
 from dray.cluster.ports import API_PORT
+from dray.errors import UsageError
 from dray.tls import TlsFiles
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.base.exit_status import UsageError
 from dray.cli.views.taints import format_taint
 from dray.cli.workflows.nodes.taints import edit_taints
+from dray.errors import UsageError
 
 CURRENT = edit_taints((), ["gpu=a100:NoSchedule", "gpu:NoExecute"])
 

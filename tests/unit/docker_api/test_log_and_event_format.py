@@ -14,8 +14,8 @@ from dray.docker_api.core.answers.swarm_events import (
     wants_swarm_events,
 )
 from dray.docker_api.core.entries import parse_filters
-from dray.docker_api.core.names import swarm_service_id
 from dray.model import Event, EventKind, EventLevel
+from dray.templates.swarm import swarm_service_id
 from dray.views import LogLine, LogStream
 from tests.support.builders import a_slot, node_id, task_id
 

@@ -10,11 +10,7 @@ from typing import Any
 import pytest
 
 from dray.docker_api.core.answers.service_specs import service_spec_to_json
-from dray.docker_api.core.names import (
-    STANDALONE_SERVICES_PROJECT,
-    ProjectResources,
-    index_resource_names,
-)
+from dray.docker_api.core.names import ProjectResources, index_resource_names
 from dray.docker_api.core.service_requests import apply_service_changes, parse_service_request
 from dray.docker_api.core.values import derive_object_id, parse_body
 from dray.errors import InvalidRequest, NotFound
@@ -34,6 +30,7 @@ from dray.model import (
     VolumeOptions,
     VolumeSpec,
 )
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 from tests.unit.docker_api.sample_service import NAMES, PROJECT, SPEC, WHOLE
 
 OTHER = ProjectSpec("ops", networks=(NetworkSpec("edge", "edge"),))

@@ -9,11 +9,7 @@ import pytest
 
 from dray.docker_api.core.answers.service_specs import service_spec_to_json
 from dray.docker_api.core.answers.services import build_service_entries
-from dray.docker_api.core.names import (
-    STANDALONE_SERVICES_PROJECT,
-    ProjectResources,
-    swarm_service_id,
-)
+from dray.docker_api.core.names import ProjectResources
 from dray.docker_api.core.values import derive_object_id
 from dray.model import (
     ClusterRecord,
@@ -26,6 +22,7 @@ from dray.model import (
     ServiceModeKind,
     TaskTemplate,
 )
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, swarm_service_id
 from dray.views import Rollout, RolloutState, Service, SlotState, SlotStateCount
 from tests.support.builders import CLUSTER_ID, a_record, a_service
 from tests.unit.docker_api.sample_service import NAMES, PROJECT, SPEC, WHOLE

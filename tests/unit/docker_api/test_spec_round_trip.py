@@ -8,14 +8,11 @@ from dataclasses import replace
 import pytest
 
 from dray.docker_api.core.answers.service_specs import service_spec_to_json
-from dray.docker_api.core.names import (
-    STANDALONE_SERVICES_PROJECT,
-    ProjectResources,
-    index_resource_names,
-)
+from dray.docker_api.core.names import ProjectResources, index_resource_names
 from dray.docker_api.core.original_format import ORIGINAL_FORMAT_LABEL
 from dray.docker_api.core.service_requests import apply_service_changes, parse_service_request
 from dray.model import ConfigSpec, ProjectSpec, SecretSpec, UpdatePolicy
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
 PROJECT = ProjectSpec(
     STANDALONE_SERVICES_PROJECT,

@@ -17,10 +17,10 @@ from dray.docker_api.core.changes import (
     parse_registry_auth_header,
     parse_secret,
 )
-from dray.docker_api.core.names import STANDALONE_SERVICES_PROJECT
 from dray.docker_api.core.values import parse_body
 from dray.errors import InvalidRequest, Unimplemented
 from dray.model import Availability, ConfigSpec, IpamPool, NetworkSpec, SecretSpec
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 from tests.support.builders import a_node
 
 STACK = {"com.docker.stack.namespace": "shop"}

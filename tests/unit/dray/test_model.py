@@ -112,19 +112,9 @@ def test_model_fields_are_documented(cls: type[Any]) -> None:
         assert described == names
 
 
-@pytest.mark.parametrize("module", MODULES, ids=lambda module: module.__name__)
-def test_modules_list_their_public_names(module: types.ModuleType) -> None:
-    """`__all__` has what a module defines, and what has moved from it; the package has all."""
-    assert set(module.__all__) >= public_names(module)
-    assert set(module.__all__) <= set(model.__all__)
-    for name in module.__all__:
-        assert getattr(model, name) is getattr(module, name)
-
-
-def test_the_package_exports_exactly_its_modules_names() -> None:
-    """`dray.model` has just what its modules have."""
-    assert set(model.__all__) == {name for module in MODULES for name in module.__all__}
-    assert len(set(model.__all__)) == len(model.__all__)
+def test_the_package_exports_exactly_what_its_modules_define() -> None:
+    """Programs import every name from `dray.model`."""
+    assert sorted(model.__all__) == sorted(name for m in MODULES for name in public_names(m))
 
 
 def test_repr_and_str_of_secrets_and_gossip_keys_hide_the_content() -> None:

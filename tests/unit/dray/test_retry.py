@@ -10,7 +10,8 @@ import pytest
 
 from dray.clock import ManualClock
 from dray.errors import DrayError, InvalidRequest, Unavailable
-from dray.retry import Backoff, Retry, retry
+from dray.retry import Retry, retry
+from dray.utils.backoff import Backoff
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,9 @@ from dray.access.authority import (
     create_trust_anchor,
     generate_private_key,
     private_key_to_pem,
-    valid_until_unix_s,
     verify_issuer,
 )
+from dray.access.certificate_info import valid_until_unix_s
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.access.token import Token, compute_token_id
 from dray.addresses import HostPort

@@ -14,12 +14,12 @@ import pytest
 import yaml
 from cryptography import x509
 
-from dray.access.authority import CertificateAuthority, read_validity
+from dray.access.authority import CertificateAuthority
 from dray.access.ca_rotation import CaBundle
+from dray.access.certificate_info import read_validity
 from dray.cli.app import main
-from dray.cli.base.exit_status import UsageError
 from dray.cli.workflows.access.secret_input import read_passphrase
-from dray.errors import FailedPrecondition, InvalidRequest
+from dray.errors import FailedPrecondition, InvalidRequest, UsageError
 from dray.host.layout import HostLayout
 from dray.host.steps import SetupSteps
 from dray.host.store import certificate, encryption, generation

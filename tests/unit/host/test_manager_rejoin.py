@@ -23,8 +23,8 @@ from dray.clock import SystemClock
 from dray.errors import FailedPrecondition, PermissionDenied
 from dray.host import setup, steps
 from dray.host.layout import HostLayout
-from dray.host.setup import HostOptions, HostSetup
-from dray.host.steps import SetupSteps
+from dray.host.setup import HostSetup
+from dray.host.steps import HostOptions, SetupSteps
 from dray.host.store import certificate
 from dray.host.store.members import has_etcd_data
 from dray.model import ClusterRecord

@@ -13,7 +13,7 @@ import pytest
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from dray.host import checks
-from dray.host.core.preflight import EncryptionNeed
+from dray.host.core.preflight import EncryptionNeed, report
 from dray.host.layout import HostLayout
 from dray.machine.tools import CommandFailed
 from dray.node.network.core.table import ruleset
@@ -57,7 +57,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> None:
 def said(root: Path, **options: Any) -> str:
     """Return the report about a machine."""
     asked = {"advertise": "192.0.2.1", "is_manager": True, "ranges": RANGES, **options}
-    return checks.report(asyncio.run(checks.run_preflight_checks(HostLayout(root), **asked)))
+    return report(asyncio.run(checks.run_preflight_checks(HostLayout(root), **asked)))
 
 
 def write(root: Path, files: dict[str, str]) -> None:

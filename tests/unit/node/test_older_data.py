@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from dray.convert.node_messages import to_bytes
+from dray.convert.codec import to_bytes
 from dray.host.layout import HostLayout
 from dray.host.supervision.services import SystemdServiceManager
 from dray.model import AttemptState, ClusterRecord, NodeRecord, SlotKey

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from dray.clock import SystemClock
-from dray.cluster.node_messages import BundleArchive
+from dray.cluster.relay_messages import BundleArchive
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
 from dray.daemon.log import get_logger
 from dray.errors import InvalidRequest, NotFound, ResourceExhausted

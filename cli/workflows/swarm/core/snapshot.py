@@ -6,8 +6,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from dray.compose.canonical.implied import normalise_project_name
-from dray.docker_api.core.names import STACK_LABEL, STANDALONE_SERVICES_PROJECT
+from dray.docker_api.core.names import STACK_LABEL
 from dray.docker_api.core.values import Json, get_object, get_string, get_string_map
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,8 +41,9 @@ from dray.node.session.relays import make_unsupported_error
 from dray.node.volumes.pool.runtime import locate_scratch
 from dray.node.volumes.staging import sync_file_system
 from dray.node.volumes.transfers import VolumeTransfers
+from dray.restic.access import RepositoryAccess
 from dray.restic.location import parse_location
-from dray.restic.repository import Repository, RepositoryAccess
+from dray.restic.repository import Repository
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import TransferProgress
 

@@ -27,7 +27,8 @@ from dray.node.volumes.capture import CaptureSource, capture_directories
 from dray.node.volumes.directories import resolve_volume_directory
 from dray.node.volumes.pool.runtime import find_pool, locate_disk, locate_scratch
 from dray.node.volumes.pool.snapshots import SUBVOLUME, snapshot_together
-from dray.restic.repository import Repository, Snapshot
+from dray.restic.repository import Repository
+from dray.restic.snapshots import Snapshot
 
 _CANCELLED_HOOKS_TIMEOUT_S: Final = 10.0  # the daemon may be stopping
 

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import AlreadyExists, DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition
 from dray.model import NodeRecord
 from dray.scheduler.features.ingress.entry.core import floating

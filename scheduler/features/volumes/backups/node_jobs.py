@@ -15,7 +15,7 @@ from dray.cluster.backup_jobs import (
     TunnelConnection,
     TunnelData,
 )
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DrayError, ErrorCode, PeerMisbehaved, Unavailable
 from dray.model import NodeRecord
 from dray.restic.location import LocationKind, parse_location

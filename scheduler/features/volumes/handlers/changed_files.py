@@ -9,7 +9,8 @@ from typing import Final, NamedTuple
 from dray.api.v1 import cluster_pb2
 from dray.cluster.changed_files import OLDER_NODE, PREVIEW_TIMEOUT_S
 from dray.cluster.ingress import PROXY
-from dray.cluster.node_messages import LayerQuery, OpenRelay, TaskLayer
+from dray.cluster.node_messages import TaskLayer
+from dray.cluster.relay_messages import LayerQuery, OpenRelay
 from dray.errors import DrayError, InvalidRequest, ResourceExhausted, Unimplemented
 from dray.model import JOB_KINDS, NodeCondition, ServiceKey, SlotKey
 from dray.names import ID_BYTES, NodeId, TaskId, id_text

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, node_pb2
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.convert import from_proto, to_proto
 from dray.errors import DrayError, ErrorCode, InvalidRequest
 from dray.names import NodeId

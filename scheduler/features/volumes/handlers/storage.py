@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from dray.api.v1 import cluster_pb2
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.convert import from_proto, to_proto
 from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.application.relayed import RelayHandlers

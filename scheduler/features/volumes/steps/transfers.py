@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import replace
 from typing import Final
 
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DeadlineExceeded, FailedPrecondition, NotFound, PeerMisbehaved
 from dray.names import NodeId
 from dray.scheduler.features.volumes.attempt import Attempt, list_running_pins

@@ -17,7 +17,6 @@ from dray.cli.views.lists import (
 )
 from dray.cli.views.tables import View
 from dray.cli.views.tasks import TasksView
-from dray.cli.views.text import format_ports
 from dray.model import (
     Event,
     EventKind,
@@ -38,6 +37,7 @@ from dray.views import (
     SlotState,
     SlotStateCount,
 )
+from dray.views.text import format_ports
 from tests.support.builders import a_port, a_record, a_slot, node_id, task_id
 from tests.unit.cli.views.builders import NOW_S, a_node_view, a_task_view
 

@@ -7,13 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from dray.access.authority import (
-    CertificateAuthority,
-    generate_private_key,
-    private_key_to_pem,
-    read_ca_ids,
-)
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
 from dray.access.ca_rotation import CaBundle, EtcdStartRecord, get_trusted_ca_ids
+from dray.access.certificate_info import read_ca_ids
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.clock import SystemClock
 from dray.errors import InvalidRequest

@@ -30,11 +30,9 @@ from dray.cluster.node_messages import (
     LayerDatabase,
     LayerReport,
     LoadedRoutes,
-    MembersQuery,
     NodeConfig,
     NodeVolume,
     NotLeader,
-    OpenRelay,
     OrphanReport,
     Ping,
     Pong,
@@ -54,6 +52,7 @@ from dray.cluster.node_messages import (
     Welcome,
 )
 from dray.cluster.port_reports import PortRefusal, PortReport, ServicePorts
+from dray.cluster.relay_messages import MembersQuery, OpenRelay
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
 from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, NODE_TO_LEADER_CONVERTER
 from dray.errors import InvalidRequest

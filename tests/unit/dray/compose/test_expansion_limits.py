@@ -6,7 +6,7 @@ import pytest
 
 from dray.compose import Loaded, LoadRequest, Rejected, load
 from dray.compose.project import contradictions
-from dray.compose.project.files import CONFIG_OR_SECRET_BYTES_MAX
+from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.scheduler.commands.core.rules.checks import REPLICAS_MAX
 from dray.scheduler.commands.core.rules.contents import CONTENTS_MAX

@@ -18,7 +18,7 @@ from dray.daemon.tasks import (
     wait_for_first,
 )
 from dray.errors import FailedPrecondition, InternalError, Unavailable
-from dray.retry import Backoff
+from dray.utils.backoff import Backoff
 
 
 class _Log:

@@ -6,8 +6,7 @@ from typing import Final
 
 import pytest
 
-from dray.templates.execute import OUTPUT_LENGTH_MAX
-from dray.templates.functions import StructValue
+from dray.templates.functions import OUTPUT_LENGTH_MAX, StructValue
 from dray.templates.swarm import TemplateProblem, expand_placeholders
 
 GIVEN: Final = StructValue(

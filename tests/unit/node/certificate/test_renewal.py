@@ -6,14 +6,8 @@ import random
 
 import pytest
 
-from dray.access.authority import (
-    CertificateAuthority,
-    generate_private_key,
-    private_key_to_pem,
-    read_ca_ids,
-    read_issuer_id,
-    read_validity,
-)
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
+from dray.access.certificate_info import read_ca_ids, read_issuer_id, read_validity
 from dray.access.files import write_certificate
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.addresses import HostPort

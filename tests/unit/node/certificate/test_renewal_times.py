@@ -1,6 +1,6 @@
 """Certificate renewal times are fractions of the validity period."""
 
-from dray.access.authority import Validity
+from dray.access.certificate_info import Validity
 from dray.node.certificate.core.renewal_timing import (
     compute_renewal_unix_s,
     format_rough_duration,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dray.access.authority import Validity
+from dray.access.certificate_info import Validity
 from dray.addresses import HostPort
 from dray.node.certificate.core.tls_diagnosis import HandshakeResult, diagnose_tls_failure
 

@@ -7,7 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from dray.access.authority import CertificateAuthority, generate_private_key, read_ca_ids
+from dray.access.authority import CertificateAuthority, generate_private_key
+from dray.access.certificate_info import read_ca_ids
 from dray.access.identity import Identity, IdentityKind
 from dray.access.key_proof import compute_key_digest
 from dray.api.v1 import cluster_pb2

@@ -7,7 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.access.authority import CertificateAuthority, read_issuer_id
+from dray.access.authority import CertificateAuthority
+from dray.access.certificate_info import read_issuer_id
 from dray.access.identity import Identity, IdentityKind
 from dray.errors import FailedPrecondition, PermissionDenied
 from dray.scheduler.access.core.deploy_keys import (

@@ -12,13 +12,9 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from dray.access.authority import (
-    CertificateAuthority,
-    generate_private_key,
-    private_key_to_pem,
-    read_issuer_id,
-)
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
 from dray.access.ca_rotation import CaBundle, EtcdStartRecord, get_trusted_ca_ids
+from dray.access.certificate_info import read_issuer_id
 from dray.access.identity import Identity, IdentityKind
 from dray.clock import SystemClock
 from dray.daemon.log import get_logger

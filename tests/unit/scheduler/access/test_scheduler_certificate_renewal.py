@@ -6,12 +6,8 @@ import secrets
 
 import pytest
 
-from dray.access.authority import (
-    CERTIFICATE_VALIDITY_S,
-    SERVER_RENEWAL_INTERVAL_S,
-    CertificateAuthority,
-    read_validity,
-)
+from dray.access.authority import CERTIFICATE_VALIDITY_S, CertificateAuthority
+from dray.access.certificate_info import SERVER_RENEWAL_INTERVAL_S, read_validity
 from dray.names import SchedulerId
 from dray.scheduler.access.certificates import CertificateIssuer, encrypt_ca
 from dray.scheduler.store.core.records import AuthorityRecord

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.clock import ManualClock
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.transfers import BROKEN_PATH_KEY
 from dray.cluster.upgrades import UpgradeOrder, UpgradeStep
 from dray.daemon.log import get_logger

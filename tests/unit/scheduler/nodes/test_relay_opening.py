@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.clock import ManualClock
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import Unavailable
 from dray.model import NodeCondition
 from dray.scheduler.nodes.relays import NodeRelay, NodeRelayBroker

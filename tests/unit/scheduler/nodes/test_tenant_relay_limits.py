@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.clock import ManualClock
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import ResourceExhausted
 from dray.scheduler.nodes.relays import (
     RELAY_TENANT,

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.cluster.node_messages import AssignmentPush, AssignmentUnchanged
-from dray.convert.node_messages import from_bytes, to_bytes
+from dray.convert.codec import from_bytes, to_bytes
 from dray.errors import PeerMisbehaved
 from dray.model import Assignment, ContentKind, ContentRef, Epoch, ProjectParts
 from dray.node.agent.core.assignment import AssignmentContext, validate_assignment

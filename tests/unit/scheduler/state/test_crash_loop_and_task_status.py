@@ -13,7 +13,6 @@ from dray.cli.dashboard.core.list_pages import is_healthy, summarize_service_sta
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.status_and_explain import ExplainView
 from dray.cli.views.tasks import TasksView
-from dray.cli.views.text import format_slot_counts
 from dray.cluster.node_messages import REBOOTED_REASON
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.rollout.stability import CRASH_LOOP_TIMEOUT_S
@@ -70,6 +69,7 @@ from dray.views import (
     RolloutState,
     Service,
 )
+from dray.views.text import format_slot_counts
 from tests.support.builders import (
     CountingIds,
     a_key,

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from dray.clock import ManualClock
-from dray.cluster.node_messages import OpenRelay
+from dray.cluster.relay_messages import OpenRelay
 from dray.errors import Unavailable
 from dray.model import Autoscale, QueueTarget
 from dray.scheduler.features.autoscaling.external_metrics import MEASURE_INTERVAL_S, ExternalMetrics

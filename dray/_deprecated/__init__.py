@@ -1,1 +1,0 @@
-"""Old module names. `dray.__path__` includes this directory, so `import dray.heaps` works."""

@@ -1,7 +1,0 @@
-"""Deprecated alias of `dray.daemon.heaps`."""
-
-import sys
-
-from dray.daemon import heaps
-
-sys.modules[__name__] = heaps

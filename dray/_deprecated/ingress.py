@@ -1,7 +1,0 @@
-"""Deprecated alias of `dray.cluster.ingress`."""
-
-import sys
-
-from dray.cluster import ingress
-
-sys.modules[__name__] = ingress

@@ -1,7 +1,0 @@
-"""Deprecated alias of `dray.cluster.ports`."""
-
-import sys
-
-from dray.cluster import ports
-
-sys.modules[__name__] = ports
