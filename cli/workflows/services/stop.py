@@ -78,6 +78,11 @@ async def stop_services(
         if not names:  # listed only now, when no schedule can start another one
             runs = await _list_scheduled_runs(client, project, stoppable)
         await _stop_runs(client, context, project, runs)
+        stopping = [
+            name
+            for name, spec in stoppable.items()
+            if spec.is_stopped and not services[name].is_converged
+        ]
         status = ExitCode.CONVERGED
         if view is not None:
             status = await report_changes_and_wait(
@@ -90,8 +95,8 @@ async def stop_services(
         if not args.detach:
             stopped = {*stoppable, *runs}
             tasks = [task for task in tasks if task.slot.service in stopped]
-            status = status or await _wait_for_runs_to_stop(
-                client, context, project, runs, args.timeout
+            status = status or await _wait_until_stopped(
+                client, context, project, [*runs, *stopping], args.timeout
             )
             status = status or await check_tasks_stopped(client, context, tasks)
             hook_status = await hooks.report(context, stopped)
@@ -211,21 +216,21 @@ async def _stop_runs(client: Client, context: Context, project: str, runs: list[
         context.warn(f"stopping {name}")
 
 
-async def _wait_for_runs_to_stop(
-    client: Client, context: Context, project: str, runs: list[str], timeout_s: float
+async def _wait_until_stopped(
+    client: Client, context: Context, project: str, names: list[str], timeout_s: float
 ) -> ExitCode:
     import asyncio
 
     from dray.cli.terminal.status_line import StatusLine
     from dray.deploy.removed import wait_until_tasks_gone
 
-    if not runs:
+    if not names:
         return ExitCode.CONVERGED
     try:
         async with asyncio.timeout(timeout_s):
             with StatusLine(context.err) as line:
-                await wait_until_tasks_gone(client, project, runs, line.show)
+                await wait_until_tasks_gone(client, project, names, line.show)
     except TimeoutError:
-        context.warn(f"{', '.join(runs)}: still stopping after {timeout_s:g} s")
+        context.warn(f"{', '.join(names)}: still stopping after {timeout_s:g} s")
         return ExitCode.TIMED_OUT
     return ExitCode.CONVERGED

@@ -128,6 +128,22 @@ async def test_stop_reports_that_global_services_and_unfinished_jobs_keep_runnin
         assert (status, err) == (ExitCode.CONVERGED, "dray: nothing to stop\n")
 
 
+async def test_a_repeated_stop_waits_for_containers_that_are_still_stopping() -> None:
+    """A script retries after a timeout, and then copies the files of the database."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(a_service("web")))
+        await made.assign({1: [a_task(1, a_slot(1))]})
+        made.report(running(a_task(1)))
+        made.lead()
+        assert (await run_command(made, "stop", "shop/web", "-d"))[0] == ExitCode.CONVERGED
+        status, _, err = await run_command(made, "stop", "shop/web", "--timeout", "10ms")
+        assert (status, "web: still stopping" in err) == (ExitCode.TIMED_OUT, True)
+        await made.assign({1: []})
+        status, _, err = await run_command(made, "stop", "shop/web")
+        assert (status, err) == (ExitCode.CONVERGED, "dray: nothing to stop\n")
+
+
 async def test_stopping_a_service_leaves_its_one_off_runs_running() -> None:
     """A service is stopped although somebody runs a command of it, which goes on."""
     clock = ServiceExtensions(schedule="@every 60s")
