@@ -28,7 +28,7 @@ LINUX_NAMES: Final = {
     "time": r"CLOCK_(BOOTTIME|TAI)|pthread_getcpuclockid",
 }
 DAEMON_MODULES: Final = (
-    *("acme", "apprise", "cronsim", "dns", "grpc_health", "grpc_reflection", "jwt", "numpy"),
+    *("acme", "apprise", "cronsim", "dns", "grpc_health", "grpc_reflection", "joserfc", "numpy"),
     *("prometheus_client", "psutil", "re2", "structlog"),
 )
 LINUX_TOOLS: Final = frozenset({"ip", "nft", "iptables", "systemctl", "wg", "nsenter", "unshare"})

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import math
 from collections.abc import Collection
 from typing import Any, Final
 
-import jwt
-from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
+from joserfc import jws
+from joserfc.errors import JoseError
+from joserfc.jwk import RSAKey
 
 from dray.clock import Clock
 from dray.errors import PermissionDenied, Unavailable
@@ -28,6 +30,16 @@ _DOWNLOAD_TIMEOUT_S: Final = 5.0  # below a client's timeout for one attempt
 _DOWNLOAD_INTERVAL_MIN_S: Final = 5.0  # anybody can send tokens with unknown key ids
 _CACHE_TTL_S: Final = 300.0  # until a key that the issuer has withdrawn is refused
 _STALE_TTL_S: Final = 3_600.0  # the same while the issuer is unreachable
+
+
+class _Registry(jws.JWSRegistry):
+    """Limits only the size of the whole token: a header may hold a chain of certificates."""
+
+    max_header_length = max_signature_length = _TOKEN_CHARS_MAX
+
+
+# Issuers may add their own fields to the header.
+_REGISTRY: Final = _Registry(algorithms=[_ALGORITHM], strict_check_header=False)
 
 
 class OidcVerifier:
@@ -56,24 +68,20 @@ class OidcVerifier:
             PermissionDenied: The rule's issuer did not sign it for this audience.
             Unavailable: The issuer's keys cannot be downloaded.
         """
-        key = await self._get_issuer(rule).find_key(_read_key_id(token, rule.issuer))
+        signed, claims = _parse_token(token, rule.issuer)
+        key = await self._get_issuer(rule).find_key(signed.protected.get("kid", ""))
         try:
-            return jwt.decode(
-                token,
-                key,
-                algorithms=[_ALGORITHM],
-                audience=audience,
-                issuer=rule.issuer,
-                options={"verify_exp": False, "verify_nbf": False, "verify_iat": False},
-            )
-        except jwt.InvalidSignatureError as error:
-            raise PermissionDenied("the signature of the OIDC token is wrong") from error
-        except jwt.InvalidAudienceError as error:
+            is_signed = jws.validate_compact(signed, key, registry=_REGISTRY)
+        except JoseError as error:  # such as a key that is published for another algorithm
+            raise PermissionDenied(f"the OIDC token is invalid: {str(error)[:100]!r}") from error
+        if not is_signed:
+            raise PermissionDenied("the signature of the OIDC token is wrong")
+        audiences = claims.get("aud")
+        if audience not in (audiences if isinstance(audiences, list) else [audiences]):
             raise PermissionDenied(
                 "the OIDC token is for another audience", hint=f"its `aud` must be {audience}"
-            ) from error
-        except jwt.PyJWTError as error:
-            raise PermissionDenied(f"the OIDC token is invalid: {str(error)[:100]!r}") from error
+            )
+        return claims
 
     def _get_issuer(self, rule: OidcRule) -> _IssuerKeys:
         source = (rule.issuer, rule.issuer_ca)
@@ -86,11 +94,11 @@ class _IssuerKeys:
     def __init__(self, url: str, ca: bytes, clock: Clock) -> None:
         self.problem = ""  # of the last download
         self._url, self._ca, self._clock = url, ca, clock
-        self._keys: dict[str, jwt.PyJWK] = {}
+        self._keys: dict[str, RSAKey] = {}
         self._downloaded_s = self._attempted_s = -math.inf
-        self._download: asyncio.Future[dict[str, jwt.PyJWK] | str] | None = None
+        self._download: asyncio.Future[dict[str, RSAKey] | str] | None = None
 
-    async def find_key(self, key_id: str) -> jwt.PyJWK:
+    async def find_key(self, key_id: str) -> RSAKey:
         """Return a key, downloading the set again if it is old or lacks that key."""
         if key_id in self._keys and self._age_s < _CACHE_TTL_S:
             return self._keys[key_id]
@@ -124,7 +132,7 @@ class _IssuerKeys:
     def _age_s(self) -> float:
         return self._clock.monotonic_s() - self._downloaded_s
 
-    def _store_result(self, download: asyncio.Future[dict[str, jwt.PyJWK] | str]) -> None:
+    def _store_result(self, download: asyncio.Future[dict[str, RSAKey] | str]) -> None:
         self._download, self._attempted_s = None, self._clock.monotonic_s()
         if isinstance(result := download.result(), str):
             self.problem = result
@@ -132,28 +140,30 @@ class _IssuerKeys:
             self.problem, self._keys, self._downloaded_s = "", result, self._attempted_s
 
 
-def _read_key_id(token: str, issuer: str) -> str:
-    """Return the id of a token's signing key, after the checks that need no download."""
+def _parse_token(token: str, issuer: str) -> tuple[jws.CompactSignature, dict[str, Any]]:
+    """Return a token's parts and its unverified claims, after the checks that need no download."""
     if not token:
         raise PermissionDenied("this deploy key needs the OIDC token of a CI job")
     if len(token) > _TOKEN_CHARS_MAX:
         raise PermissionDenied(f"the OIDC token is longer than {_TOKEN_CHARS_MAX} characters")
     try:
-        header = jwt.get_unverified_header(token)
-        claims = jwt.decode(token, options={"verify_signature": False})
-    except (jwt.PyJWTError, RecursionError) as error:
+        signed = jws.extract_compact(token.encode(), registry=_REGISTRY)
+        _REGISTRY.check_header(signed.protected)
+        algorithm = signed.protected["alg"]
+        claims = {**json.loads(signed.payload)}  # a TypeError unless it is an object
+    except (JoseError, ValueError, TypeError, RecursionError) as error:
         raise PermissionDenied("the OIDC token is not a well-formed JWT") from error
-    if header.get("alg") != _ALGORITHM:
+    if algorithm != _ALGORITHM:
         raise PermissionDenied(f"the OIDC token is not signed with the algorithm {_ALGORITHM}")
     if claims.get("iss") != issuer:
         raise PermissionDenied(
             f"this deploy key is not for the issuer {str(claims.get('iss'))[:200]!r}",
             hint="a self-hosted CI system needs a key with --issuer",
         )
-    return str(header.get("kid", ""))
+    return signed, claims
 
 
-def _download_keys(issuer: str, ca: bytes) -> dict[str, jwt.PyJWK] | str:
+def _download_keys(issuer: str, ca: bytes) -> dict[str, RSAKey] | str:
     """Return an issuer's signing keys by id, or why they cannot be read. Blocks."""
     origin = "/".join(issuer.split("/")[:3])
     try:
@@ -174,8 +184,8 @@ def _download_keys(issuer: str, ca: bytes) -> dict[str, jwt.PyJWK] | str:
         if not isinstance(entry, dict) or entry.get("use", "sig") != "sig":
             continue
         # A key of an unknown type must not disable the others.
-        with contextlib.suppress(jwt.PyJWTError, ValueError, TypeError, KeyError):
-            key = jwt.PyJWK(entry, _ALGORITHM)
-            if isinstance(key.key, RSAPublicKey) and key.key.key_size >= _KEY_BITS_MIN:
+        with contextlib.suppress(JoseError, ValueError, TypeError, KeyError):
+            key = RSAKey.import_key(entry)
+            if not key.is_private and key.public_key.key_size >= _KEY_BITS_MIN:
                 keys[str(entry["kid"])] = key
     return keys

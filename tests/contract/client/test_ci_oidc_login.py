@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import os
 import re
@@ -13,6 +14,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from joserfc.jwk import RSAKey
 from structlog.testing import capture_logs
 
 from dray.access.authority import CertificateAuthority
@@ -56,7 +58,12 @@ async def test_oidc_tokens_with_a_wrong_audience_issuer_or_claim_are_denied(issu
         key = await add_key(made, root, oidc=issuer.rule)
         for changes, reason in (
             ({"aud": "https://github.com/acme"}, f"another audience.*{key.audience}"),
-            ({"aud": None}, "missing.*aud"),
+            ({"aud": None}, "another audience"),
+            ({"aud": f"{key.audience}x"}, "another audience"),
+            ({"aud": ["other", [key.audience]]}, "another audience"),
+            ({"iss": None}, "not for the issuer"),
+            ({"iss": [issuer.url]}, "not for the issuer"),
+            ({"signer": (get_signing_key("first"), "RS512")}, "algorithm RS256"),
             ({"iss": f"{issuer.url}/other"}, "not for the issuer"),
             ({"repository": "acme/bank"}, "not for the repository 'acme/bank'"),
             ({"ref": "refs/heads/dev"}, "not for the branch or tag 'refs/heads/dev'"),
@@ -79,6 +86,58 @@ async def test_oidc_tokens_with_a_wrong_audience_issuer_or_claim_are_denied(issu
             await log_in(replace(key, needs_oidc=False))
         assert (await root.list_deploy_keys()).keys[0].used_unix_s == 0
     assert issuer.requests == [DISCOVERY, "/keys"]
+
+
+async def test_a_token_may_have_several_audiences_and_a_long_header(issuer):
+    """Some issuers put certificates and fields of their own into the header."""
+    token = issuer.sign(["other", "dray"], header={"x5c": ["A" * 4_000], "tenant": "acme"})
+    claims = await oidc.OidcVerifier(StoppedClock()).verify(token, issuer.rule, "dray")
+    assert claims["repository"] == "acme/shop"
+
+
+async def test_malformed_tokens_are_denied_before_any_download(issuer):
+    """So is one whose header demands an unknown extension."""
+    verifier = oidc.OidcVerifier(StoppedClock())
+    header, claims = {"alg": "RS256", "kid": "first"}, {"iss": issuer.url, "aud": "dray"}
+    for parts in (
+        (["alg"], claims),
+        (["alg", "b64"], claims),
+        ("alg", claims),
+        (7, claims),
+        ({"kid": "first"}, claims),
+        ({**header, "kid": ["first"]}, claims),
+        ({**header, "crit": ["future"], "future": 1}, claims),
+        ({**header, "crit": 7}, claims),
+        (header, list(claims.items())),
+        (header, None),
+    ):
+        encoded = (base64.urlsafe_b64encode(json.dumps(p).encode(), padded=False) for p in parts)
+        with pytest.raises(PermissionDenied, match="not a well-formed JWT"):
+            await verifier.verify(f"{b'.'.join(encoded).decode()}.AAAA", issuer.rule, "dray")
+    assert issuer.requests == []
+
+
+@pytest.mark.filterwarnings("ignore:Key size should be")
+@pytest.mark.parametrize(
+    ("bits", "is_private", "fields", "reason"),
+    [
+        (1_024, False, {}, "does not publish"),
+        (2_048, True, {}, "does not publish"),
+        (2_048, False, {"use": "enc"}, "does not publish"),
+        (2_048, False, {"kid": "other"}, "does not publish"),
+        (2_048, False, {"alg": "RS512"}, "is invalid"),
+    ],
+)
+async def test_a_key_that_is_weak_leaked_or_for_another_purpose_verifies_nothing(
+    issuer, bits, is_private, fields, reason
+):
+    """The signature itself is right."""
+    key = await asyncio.to_thread(RSAKey.generate_key, bits)
+    entry = {**key.as_dict(private=is_private), "kid": "first", **fields}
+    issuer.documents["/keys"] = {"keys": [entry]}
+    token = issuer.sign("dray", signer=(key.private_key, "RS256"))
+    with pytest.raises(PermissionDenied, match=reason):
+        await oidc.OidcVerifier(StoppedClock()).verify(token, issuer.rule, "dray")
 
 
 async def test_a_ci_login_outlives_its_oidc_token_and_is_audited(issuer):

@@ -10,8 +10,11 @@ import ssl
 import threading
 from urllib.parse import parse_qs, urlsplit
 
-import jwt
 from cryptography.hazmat.primitives.asymmetric import rsa
+from joserfc import jwt
+from joserfc.jwk import OctKey, RSAKey
+from joserfc.jws import JWSRegistry
+from joserfc.util import json_b64encode
 
 from dray.clock import SystemClock
 from dray.views import OidcProvider, OidcRule
@@ -74,17 +77,25 @@ class FakeIssuer(http.server.HTTPServer):
 
     def publish(self, key_id):
         """Replace the key set with one key, after some entries that cannot be used."""
-        key = jwt.algorithms.RSAAlgorithm.to_jwk(get_signing_key(key_id).public_key(), as_dict=True)
+        key = RSAKey.import_key(get_signing_key(key_id).public_key()).as_dict()
         unusable = [7, {"kty": "future"}, {"kty": "RSA", "n": 1, "e": []}]
         self.documents["/keys"] = {"keys": [*unusable, {**key, "kid": key_id}]}
 
-    def sign(self, audience, job=GITHUB_JOB, *, key_id="first", signer=None, **changes):
+    def sign(
+        self, audience, job=GITHUB_JOB, *, key_id="first", signer=None, header=None, **changes
+    ):
         """Return a token that is valid for five minutes; `signer` is a key and its algorithm."""
         claims = {"iss": self.url, "aud": audience, "exp": SystemClock().unix_s() + 300}
         key, algorithm = signer or (get_signing_key(key_id), "RS256")
-        headers = {"kid": key_id, "jku": f"{self.url}/from-the-token"}
-        bound = None if key is None else jwt.Key.load(key, algorithm)
-        return jwt.encode(claims | job | changes, bound, algorithm, headers)
+        header = {"alg": algorithm, "kid": key_id, "jku": f"{self.url}/from-the-token"} | (
+            header or {}
+        )
+        claims |= job | changes
+        if key is None:
+            return b".".join((json_b64encode(header), json_b64encode(claims), b"")).decode()
+        key_class = OctKey if isinstance(key, str) else RSAKey
+        registry = JWSRegistry(algorithms=[algorithm], strict_check_header=False)
+        return jwt.encode(header, claims, key_class.import_key(key), registry=registry)
 
 
 class _Handler(http.server.BaseHTTPRequestHandler):

@@ -13,7 +13,7 @@ WITHOUT_EXTRAS: Final = """
 import sys
 sys.modules.update(dict.fromkeys((
     "acme", "cronsim", "dns", "grpc_health", "grpc_reflection", "numpy", "prometheus_client",
-    "jwt", "psutil", "structlog",
+    "joserfc", "psutil", "structlog",
 )))
 """
 
