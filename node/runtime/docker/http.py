@@ -1,11 +1,8 @@
-"""Implements a minimal asyncio HTTP/1.1 (RFC 9112) client for the Docker Engine's Unix socket.
+"""Sends HTTP/1.1 requests to the Docker Engine's Unix socket, using h11.
 
 Each request has its own connection, which closes when its context exits. A response may last for
-hours (events, logs, exec sessions); at most 128 KiB of it are buffered. An upgraded connection can
-be written to and half-closed.
-
-It parses only what the engine sends: a status line, headers, and a body that is chunked, has a
-length, or lasts until the connection closes.
+hours (events, logs, exec sessions); only a few hundred KiB of it are buffered. An upgraded
+connection can be written to and half-closed.
 """
 
 from __future__ import annotations
@@ -19,6 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+import h11  # noqa: TID251 - dray.utils.http_client neither uploads streams nor upgrades
+
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
 from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.system.signals import cancel_and_discard
@@ -26,9 +25,6 @@ from dray.node.system.signals import cancel_and_discard
 CHUNK_BYTES_MAX: Final = 64 * 1024
 ERROR_BODY_BYTES_MAX: Final = 64 * 1024
 LINE_BYTES_MAX: Final = 1024 * 1024  # an event carries all labels of its container
-
-_STATUSES_WITHOUT_BODY: Final = (204, 304)
-_CONNECTION_ERRORS: Final = (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError)
 
 
 class EngineStream:
@@ -41,22 +37,19 @@ class EngineStream:
 
     def __init__(
         self,
+        head: h11.Response | h11.InformationalResponse,
+        parser: h11.Connection,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
-        status: int,
-        headers: Mapping[str, str],
     ) -> None:
-        self.status = status
-        self.headers = headers
+        self.status = head.status_code
+        self.headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+        self._parser = parser
         self._reader = reader
         self._writer = writer
-        self._buffer = bytearray()
-        self._is_chunked = headers.get("transfer-encoding", "").lower() == "chunked"
-        length = "0" if status in _STATUSES_WITHOUT_BODY else headers.get("content-length")
-        self._remaining_bytes: int | None = (
-            0 if self._is_chunked else None if length is None else int(length)
-        )
-        self._is_at_end = False
+        self._is_upgraded = parser.their_state is h11.SWITCHED_PROTOCOL
+        # Output may have arrived together with the head.
+        self._buffer = bytearray(parser.trailing_data[0] if self._is_upgraded else b"")
 
     async def read(self, bytes_max: int = CHUNK_BYTES_MAX) -> bytes:
         """Return the next bytes, at least one and at most `bytes_max`, or nothing at the end.
@@ -65,7 +58,7 @@ class EngineStream:
             Unavailable: The connection broke.
         """
         if not self._buffer:
-            data = await self._receive_or_raise()
+            data = await self._receive()
             if len(data) <= bytes_max:
                 return data
             self._buffer += data
@@ -76,43 +69,20 @@ class EngineStream:
         del self._buffer[: len(data)]
         return data
 
-    async def _receive_or_raise(self) -> bytes:
-        try:
-            return await self._receive()
-        except _CONNECTION_ERRORS as err:
-            raise Unavailable("the connection to the Docker Engine broke") from err
-
     async def _receive(self) -> bytes:
-        if self._is_at_end:
-            return b""
-        if self._is_chunked and self._remaining_bytes == 0:
-            size = await self._reader.readline()
-            self._remaining_bytes = _parse_chunk_size(size)
-            if self._remaining_bytes == 0:
-                self._is_at_end = True
+        try:
+            if self._is_upgraded:
+                return await self._reader.read(CHUNK_BYTES_MAX)
+            if self._parser.their_state not in (h11.SEND_BODY, h11.ERROR):
                 return b""
-        if self._remaining_bytes == 0:
-            self._is_at_end = True
-            return b""
-        wanted = (
-            CHUNK_BYTES_MAX
-            if self._remaining_bytes is None
-            else min(self._remaining_bytes, CHUNK_BYTES_MAX)
-        )
-        data = await self._reader.read(wanted)
-        if self._remaining_bytes is None:
-            self._is_at_end = not data
-            return data
-        if not data:
-            raise asyncio.IncompleteReadError(b"", self._remaining_bytes)
-        self._remaining_bytes -= len(data)
-        if self._is_chunked and self._remaining_bytes == 0:
-            await self._reader.readexactly(2)
-        return data
+            event = await _read_event(self._parser, self._reader)
+        except OSError as err:
+            raise Unavailable("the connection to the Docker Engine broke") from err
+        return bytes(event.data) if isinstance(event, h11.Data) else b""
 
     async def read_exactly(self, size: int) -> bytes:
         """Return `size` bytes, or fewer when the stream ends before."""
-        while len(self._buffer) < size and (piece := await self._receive_or_raise()):
+        while len(self._buffer) < size and (piece := await self._receive()):
             self._buffer += piece
         return self._pop_buffered(size)
 
@@ -127,7 +97,7 @@ class EngineStream:
             searched = len(self._buffer)
             if searched > bytes_max:
                 raise PeerMisbehaved(f"the Docker Engine sent a line of over {bytes_max} bytes")
-            piece = await self._receive_or_raise()
+            piece = await self._receive()
             if not piece:
                 return self._pop_buffered(searched)
             self._buffer += piece
@@ -138,7 +108,7 @@ class EngineStream:
         searched = 0
         while (end := self._buffer.find(b"\n", searched, size)) < 0 and len(self._buffer) < size:
             searched = len(self._buffer)
-            piece = await self._receive_or_raise()
+            piece = await self._receive()
             if not piece:
                 break
             self._buffer += piece
@@ -146,7 +116,7 @@ class EngineStream:
 
     async def peek(self, size: int) -> bytes:
         """Return the next `size` bytes, fewer at the end, and leave them to be read."""
-        while len(self._buffer) < size and (piece := await self._receive_or_raise()):
+        while len(self._buffer) < size and (piece := await self._receive()):
             self._buffer += piece
         return bytes(self._buffer[:size])
 
@@ -198,13 +168,24 @@ class EngineStream:
                 self._writer.write_eof()
 
 
-def _parse_chunk_size(line: bytes) -> int:
-    if not line.endswith(b"\n"):
-        raise asyncio.IncompleteReadError(line, None)
+async def _read_event(parser: h11.Connection, reader: asyncio.StreamReader) -> object:
+    """Return the next part of a response.
+
+    Raises:
+        OSError: The connection broke, or was closed before the response's end.
+        PeerMisbehaved: The response is malformed.
+    """
     try:
-        return int(line.partition(b";")[0], 16)
-    except ValueError as err:
-        raise PeerMisbehaved("the Docker Engine sent a chunk without a size") from err
+        while (event := parser.next_event()) is h11.NEED_DATA:
+            parser.receive_data(await reader.read(CHUNK_BYTES_MAX))
+    except h11.RemoteProtocolError as err:
+        _, is_closed = parser.trailing_data
+        if is_closed:
+            raise ConnectionResetError from err
+        raise PeerMisbehaved(
+            "the program on the Docker Engine's socket does not speak HTTP"
+        ) from err
+    return event
 
 
 @dataclass(slots=True)
@@ -245,14 +226,19 @@ class EngineSocket:
             DeadlineExceeded: It did not respond in time.
         """
         data = b"" if body is None else json.dumps(body).encode()
-        fields = {} if body is None else {"Content-Type": "application/json"}
-        length = None if upload else len(data)
-        head = _build_request_head(method, target, {**fields, **(headers or {})}, length)
+        fields = {"Host": "docker", **(headers or {})}
+        if body is not None:
+            fields["Content-Type"] = "application/json"
+        if upload is None:
+            fields["Content-Length"] = str(len(data))
+        else:
+            fields["Transfer-Encoding"] = "chunked"
+        request = h11.Request(method=method, target=target, headers=list(fields.items()))
         timeout_s = self.answer_timeout_s if answer_timeout_s is None else answer_timeout_s
         reader, writer = await self._connect()
         self._open_writers.add(writer)
         try:
-            yield await _send_request(reader, writer, head + data, upload, timeout_s)
+            yield await _send_request(reader, writer, request, data, upload, timeout_s)
         finally:
             self._open_writers.discard(writer)
             writer.transport.abort()
@@ -298,60 +284,57 @@ class _ResetTolerantReader(asyncio.StreamReader):
 async def _send_request(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
-    head: bytes,
+    request: h11.Request,
+    data: bytes,
     upload: AsyncIterator[bytes] | None,
     timeout_s: float,
 ) -> EngineStream:
     loop = asyncio.get_running_loop()
+    parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=CHUNK_BYTES_MAX)
     try:
         async with asyncio.timeout(timeout_s) as limit:
-            writer.write(head)
-            await writer.drain()
             if upload is None:
-                return await _read_response(reader, writer)
+                await _send_events(parser, writer, request, h11.Data(data), h11.EndOfMessage())
+                return await _read_response(parser, reader, writer)
+            await _send_events(parser, writer, request)
             # Sending has no limit; the response is due after it.
             limit.reschedule(None)
             return await _upload_and_read_response(
-                reader, writer, upload, lambda: limit.reschedule(loop.time() + timeout_s)
+                parser, reader, writer, upload, lambda: limit.reschedule(loop.time() + timeout_s)
             )
     except TimeoutError as err:
         raise DeadlineExceeded("the Docker Engine does not respond") from err
-    except _CONNECTION_ERRORS as err:
+    except OSError as err:
         raise Unavailable("the Docker Engine closed the connection before it responded") from err
 
 
-def _build_request_head(
-    method: str, target: str, headers: Mapping[str, str], length: int | None
-) -> bytes:
-    sized = {"Transfer-Encoding": "chunked"} if length is None else {"Content-Length": str(length)}
-    fields = {"Host": "docker", **sized, **headers}
-    lines = [f"{method} {target} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items())]
-    return ("\r\n".join(lines) + "\r\n\r\n").encode("ascii")
+async def _send_events(
+    parser: h11.Connection, writer: asyncio.StreamWriter, *events: h11.Event
+) -> None:
+    writer.write(b"".join(parser.send(event) or b"" for event in events))
+    await writer.drain()
 
 
 async def _read_response(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    parser: h11.Connection, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> EngineStream:
-    head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
-    status_line, *lines = head.strip().split("\r\n")
-    parts = status_line.split(" ", 2)
-    if len(parts) < 2 or not parts[0].startswith("HTTP/1.") or not parts[1].isdecimal():
-        raise PeerMisbehaved("the program on the Docker Engine's socket does not speak HTTP")
-    fields = (line.partition(":") for line in lines)
-    return EngineStream(
-        reader, writer, int(parts[1]), {n.strip().lower(): v.strip() for n, _, v in fields}
-    )
+    head = await _read_event(parser, reader)
+    while parser.their_state is h11.SEND_RESPONSE:  # after an interim response, such as 100
+        head = await _read_event(parser, reader)
+    assert isinstance(head, h11.Response | h11.InformationalResponse), head
+    return EngineStream(head, parser, reader, writer)
 
 
 async def _upload_and_read_response(
+    parser: h11.Connection,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     upload: AsyncIterator[bytes],
     on_sent: Callable[[], None],
 ) -> EngineStream:
     """Send the upload and read the response, which comes early if the engine refuses."""
-    sending = asyncio.create_task(_send_chunked_body(writer, upload))
-    receiving = asyncio.create_task(_read_response(reader, writer))
+    sending = asyncio.create_task(_send_upload(parser, writer, upload))
+    receiving = asyncio.create_task(_read_response(parser, reader, writer))
     try:
         await asyncio.wait({sending, receiving}, return_when=asyncio.FIRST_COMPLETED)
         if not receiving.done():
@@ -364,11 +347,10 @@ async def _upload_and_read_response(
         await cancel_and_discard(sending, receiving)
 
 
-async def _send_chunked_body(writer: asyncio.StreamWriter, upload: AsyncIterator[bytes]) -> None:
-    """Send an upload in chunks."""
+async def _send_upload(
+    parser: h11.Connection, writer: asyncio.StreamWriter, upload: AsyncIterator[bytes]
+) -> None:
     async for piece in upload:
-        if piece:
-            writer.write(b"%x\r\n%b\r\n" % (len(piece), piece))
-            await writer.drain()
-    writer.write(b"0\r\n\r\n")
-    await writer.drain()
+        if piece:  # an empty chunk would end the body
+            await _send_events(parser, writer, h11.Data(piece))
+    await _send_events(parser, writer, h11.EndOfMessage())

@@ -6,7 +6,8 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
-from typing import cast
+
+import h11
 
 from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineStream
 from dray.node.runtime.docker.streams import open_logs
@@ -21,8 +22,18 @@ def stream(*pieces: bytes, headers: Mapping[str, str] | None = None) -> EngineSt
     for piece in pieces:
         reader.feed_data(piece)
     reader.feed_eof()
-    writer = cast("asyncio.StreamWriter", None)  # nothing is sent
-    return EngineStream(reader, writer, 200, headers or {})
+    return stream_from(reader, headers)
+
+
+def stream_from(
+    reader: asyncio.StreamReader, headers: Mapping[str, str] | None = None
+) -> EngineStream:
+    """Return a response with status 200 whose body comes from a reader."""
+    parser = h11.Connection(h11.CLIENT)
+    parser.send(h11.Request(method="GET", target="/", headers=[("Host", "docker")]))
+    fields = "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
+    parser.receive_data(f"HTTP/1.1 200 OK\r\n{fields}\r\n".encode())
+    return EngineStream(parser.next_event(), parser, reader, writer=None)  # nothing is sent
 
 
 def frame(number: int, payload: bytes) -> bytes:

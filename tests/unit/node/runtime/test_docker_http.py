@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -25,6 +27,42 @@ async def body(found: EngineStream) -> bytes:
     while piece := await found.read():
         parts.append(piece)
     return b"".join(parts)
+
+
+async def request_upgrade(monkeypatch: pytest.MonkeyPatch, response: bytes) -> tuple[int, bytes]:
+    """Return the status and the body of a response that arrives at once, and then ends."""
+    reader = asyncio.StreamReader()
+    reader.feed_data(response)
+    reader.feed_eof()
+    writer = Mock(drain=AsyncMock(), wait_closed=AsyncMock())
+    monkeypatch.setattr(EngineSocket, "_connect", AsyncMock(return_value=(reader, writer)))
+    headers = {"Connection": "Upgrade", "Upgrade": "tcp"}
+    async with EngineSocket(Path("engine.sock"), 60).stream("POST", "/", headers=headers) as found:
+        return found.status, await body(found)
+
+
+@pytest.mark.parametrize(
+    ("head", "status"),
+    [
+        (b"HTTP/1.1 101 UPGRADED\r\nUpgrade: tcp\r\n\r\n", 101),
+        (b"HTTP/1.1 200 OK\r\n\r\n", 200),
+        (b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", 200),
+    ],
+)
+async def test_output_that_arrives_with_the_head_is_kept(monkeypatch, head, status) -> None:
+    """The parser has read a part of it already."""
+    output = bytes(range(256)) * 1_000
+    assert await request_upgrade(monkeypatch, head + output) == (status, output)
+
+
+@pytest.mark.parametrize(
+    ("response", "error"),
+    [(b"", Unavailable), (b"HTTP/1.1 200 O", Unavailable), (b"SSH-2.0\r\n\r\n", PeerMisbehaved)],
+)
+async def test_a_cut_head_is_an_outage_and_another_protocol_is_not(monkeypatch, response, error):
+    """Callers wait for an engine that is restarting."""
+    with pytest.raises(error):
+        await request_upgrade(monkeypatch, response)
 
 
 async def test_bodies_are_read_chunked_by_content_length_or_until_eof() -> None:

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import json
 from collections.abc import AsyncIterator
-from typing import cast
 
 import pytest
 
@@ -16,6 +15,7 @@ from dray.node.runtime.docker.events import RECONNECT_BACKOFF, EventHub
 from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineStream
 from dray.node.runtime.interface import RuntimeEvent, RuntimeEventKind
 from dray.node.runtime.listener import BACKLOG_EVENTS_MAX, EventListener
+from tests.unit.node.runtime.log_streams import stream_from
 
 DIED = RuntimeEventKind.DIED
 
@@ -51,7 +51,7 @@ class Engine:
         self.opened += 1
         self.reader = asyncio.StreamReader(limit=CHUNK_BYTES_MAX)
         try:
-            yield EngineStream(self.reader, cast("asyncio.StreamWriter", None), 200, {})
+            yield stream_from(self.reader)
         finally:
             self.closed += 1
 
