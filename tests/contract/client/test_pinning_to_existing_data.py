@@ -227,6 +227,18 @@ async def test_a_first_start_waits_for_a_node_that_may_have_its_data(monkeypatch
         assert rig.pins == {"shop_data": "n1"}
 
 
+async def test_a_first_start_waits_for_a_silent_node_that_may_have_its_external_volume():
+    """Its task would otherwise go to a node without the volume, and be rejected there forever."""
+    async with three_nodes() as rig, rig.made.client_without_backoff() as client:
+        rig.respond(2, Unavailable("the node has no stream"))
+        with pytest.raises(Unavailable, match="may be on n2, which cannot be checked"):
+            await Rig(rig.made, client).deploy("external")
+        assert not (await client.list_projects()).projects
+        rig.store(3, DataEntry("data"))  # once a node has it, the silent one does not matter
+        await rig.deploy("external")
+        assert rig.pins == {"data": "n3"}
+
+
 @pytest.mark.parametrize("way", ["constraint", "drain", "accept", "deployed"])
 async def test_a_silent_node_holds_back_only_a_first_start_that_could_use_it(way):
     """The others get a warning."""

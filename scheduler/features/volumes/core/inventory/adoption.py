@@ -160,11 +160,22 @@ class _Decision:
                 nodes, deciding = set(fitting), deciding or fitting
         if deciding:
             nodes = {max(sorted(nodes), key=lambda node_id: deciding[node_id].modified_unix_s)}
+        has_choice = len(allowed) > 1
         for use in uses:
-            if self._is_missing_external(use, nodes):
+            is_unfound = self._is_unfound_external(use, nodes)
+            if is_unfound and not any(map(self._find_problem, nodes)):
                 self._report_missing_external(use)
-            else:
-                self._conclude(use, nodes, has_choice=len(allowed) > 1)
+                continue
+            if is_unfound and has_choice:
+                self._wait_for_silent_node(use, nodes)
+            self._conclude(use, nodes, has_choice=has_choice)
+
+    def _wait_for_silent_node(self, use: DataUse, nodes: Collection[NodeId]) -> None:
+        """Hold the write back for data that was not found, or else warn of unchecked nodes."""
+        if wait := find_reason_to_wait(self._snapshot, use, nodes, self._inventories):
+            self._result.obstacles.append(wait)
+        else:
+            self._unfound.add(use.name)
 
     def _conclude(self, use: DataUse, nodes: Collection[NodeId], *, has_choice: bool) -> None:
         """Record the pin, the obstacles and the warnings of data that is used on one of `nodes`."""
@@ -196,11 +207,8 @@ class _Decision:
                     f"it exists on {self._describe(copies)}"
                 )
             return
-        if use.pin is None and has_choice:
-            if wait := find_reason_to_wait(self._snapshot, use, nodes, self._inventories):
-                self._result.obstacles.append(wait)
-            else:
-                self._unfound.add(use.name)
+        if use.pin is None and has_choice and not use.is_external:
+            self._wait_for_silent_node(use, nodes)
         if any(self._find_problem(other) for other in nodes) and not has_choice:
             return  # its node may have the data
         for name in (use.name, *use.earlier_names):
@@ -272,12 +280,12 @@ class _Decision:
         )
         return replace(entry, writers=tuple(writers))
 
-    def _is_missing_external(self, use: DataUse, nodes: Collection[NodeId]) -> bool:
-        """Return whether some nodes all lack an external volume, and no project will create it."""
+    def _is_unfound_external(self, use: DataUse, nodes: Collection[NodeId]) -> bool:
+        """Return whether none of some nodes reports an external volume that no project creates."""
         if not use.is_external or use.pin or use.name in self._pins_of_others:
             return False
         entries = self._entries.get(use.name, {})
-        if any(node_id in entries or self._find_problem(node_id) for node_id in nodes):
+        if any(node_id in entries for node_id in nodes):
             return False
         declared = (v for record in self._snapshot.projects.values() for v in record.spec.volumes)
         return not any(not v.external and could_expand_to(v.name, use.name) for v in declared)

@@ -29,8 +29,9 @@ def find_reason_to_wait(
 ) -> Unavailable | None:
     """Return a retryable error if data that was not found may be on one of the possible nodes."""
     spec = use.mount.record.spec
-    # An external volume is never created, so its service cannot start empty.
-    if not use.is_first_use or use.is_external or spec.dray.volume_loss is VolumeLoss.ACCEPT:
+    # An external volume is never created, so `volume_loss` does not let its service start.
+    may_start_empty = spec.dray.volume_loss is VolumeLoss.ACCEPT and not use.is_external
+    if not use.is_first_use or may_start_empty:
         return None
     silent = [
         (inventory.node, inventory.problem)
@@ -41,9 +42,11 @@ def find_reason_to_wait(
     if not silent:
         return None
     node, problem = min(silent)
+    risk = f"would start empty if its data in {use.name} is on {node}"
+    if use.is_external:
+        risk = f"needs the external volume {use.name}, and that may be on {node}"
     return Unavailable(
-        f"{spec.name} would start empty if its data in {use.name} is on {node}, which cannot be "
-        f"checked: {problem}",
+        f"{spec.name} {risk}, which cannot be checked: {problem}",
         hint=f"try again when {node} responds. If it has no such data, run `dray node drain "
         f"{node}`, or set `deploy.placement.constraints: [node.hostname != {node}]`",
         context={"field": f"services.{spec.name}"},
