@@ -35,14 +35,16 @@ def with_bind(spec, source, target="/conf", *, is_created=True):
     return replace(spec, services=(replace(web, task=task),), volumes=())
 
 
-async def test_an_older_client_cannot_replace_the_volume_by_its_path(tmp_path):
+async def test_a_client_without_directories_cannot_replace_the_volume_by_its_path(tmp_path):
     """Nor after the service was removed; other paths, and those that must exist, are meant."""
     async with two_nodes(tmp_path) as (rig, client):
         await rig.write({"laptop/compose.yaml": COMPOSE.replace(":/conf", ":/app/conf")})
         spec = await deploy_with_data(rig, client)
         old = with_bind(spec, "/ci/build/conf", "/app/conf")
         for project in (old, with_bind(spec, "/ci/build", "/app")):
-            with pytest.raises(FailedPrecondition, match=rf"too old to deploy \./conf.*{NAME}"):
+            with pytest.raises(
+                FailedPrecondition, match=rf"does not send the local directory \./conf.*{NAME}"
+            ):
                 await client.apply_project(project)
         assert (await client.get_project("shop")).spec == spec
         for meant in (
@@ -53,12 +55,12 @@ async def test_an_older_client_cannot_replace_the_volume_by_its_path(tmp_path):
         await client.apply_project(old, Write(dry_run=True), resolves_directories=True)
 
         await client.apply_project(replace(old, services=()), remove_absent_services=True)
-        with pytest.raises(FailedPrecondition, match="too old"):
+        with pytest.raises(FailedPrecondition, match="does not send"):
             await client.apply_project(old)
 
 
 async def test_a_host_path_can_be_chosen_and_the_advice_returns_to_the_volume(tmp_path):
-    """An older client deploys what is mounted already."""
+    """A client without directories deploys what is mounted already."""
     async with two_nodes(tmp_path) as (rig, client):
         spec = await deploy_with_data(rig, client)
         path = str(tmp_path / "laptop/conf")
@@ -66,7 +68,7 @@ async def test_a_host_path_can_be_chosen_and_the_advice_returns_to_the_volume(tm
         assert (await rig.up())[0] == 0
         await client.apply_project(with_bind(spec, "/srv/conf"))
 
-        # What an older client could do before the rule existed.
+        # What such a client could do before the rule existed.
         await client.apply_project(with_bind(spec, path, is_created=False))
         await client.apply_project(with_bind(spec, path))
         await rig.write({"laptop/compose.yaml": COMPOSE})
@@ -100,7 +102,7 @@ async def run_spec(client, service, **changes):
     return await client.run_service("shop", service.name, RunOptions(spec=service))
 
 
-async def test_an_older_clients_run_gets_the_data_or_a_refusal(tmp_path):
+async def test_a_run_without_directories_gets_the_data_or_a_refusal(tmp_path):
     """Also a service that is not deployed, such as one with a profile; other paths are meant."""
     async with two_nodes(tmp_path) as (rig, client):
         spec = await deploy_with_data(rig, client)
@@ -110,7 +112,9 @@ async def test_an_older_clients_run_gets_the_data_or_a_refusal(tmp_path):
             ("dump", "/ci/build/conf", "/source"),
         ):
             [service] = with_bind(spec, source, target).services
-            with pytest.raises(FailedPrecondition, match=rf"too old to deploy \./conf.*{NAME}"):
+            with pytest.raises(
+                FailedPrecondition, match=rf"does not send the local directory \./conf.*{NAME}"
+            ):
                 await run_spec(client, service, name=name)
         # The run's dependencies are deployed.
         dependency = replace(spec, services=(replace(service, name="dump"),))
@@ -131,7 +135,7 @@ async def test_an_older_clients_run_gets_the_data_or_a_refusal(tmp_path):
             assert (await run_spec(client, meant.services[0])).number == number
 
 
-async def test_an_older_client_runs_on_a_directory_in_place_if_only_its_node_is_allowed(tmp_path):
+async def test_an_unresolved_run_uses_a_directory_in_place_if_only_its_node_is_allowed(tmp_path):
     """There the path is the volume; any other node would create it empty."""
     async with two_nodes(tmp_path) as (rig, client):
         spec = await deploy_with_data(rig, client)
@@ -140,7 +144,7 @@ async def test_an_older_client_runs_on_a_directory_in_place_if_only_its_node_is_
         on_n1 = Placement((PlacementConstraint("node.hostname", ConstraintOp.EQUAL, "n1"),))
         [here], [elsewhere] = (with_bind(spec, p).services for p in (pin.host_path, "/ci/conf"))
         for refused in (here, replace(elsewhere, placement=on_n1)):
-            with pytest.raises(FailedPrecondition, match="too old"):
+            with pytest.raises(FailedPrecondition, match="does not send"):
                 await run_spec(client, refused)
         assert (await run_spec(client, here, placement=on_n1)).run == "web-run-1"
 

@@ -43,7 +43,7 @@ def check_directories_stay_mounted(before: Snapshot, after: Snapshot, project: s
         shared = _list_shared(pins, added, is_new_service=name not in old)
         missed = (item for item in shared if not _is_in_place(before, item[1], record.spec))
         for key, pin in (*replaced, *_list_unused(after, pins, added), *missed):
-            raise _build_refusal(before, name, key, pin, "run `dray up`")
+            raise _build_refusal(before, name, key, pin, "deploy it with `dray up`")
 
 
 def check_run_mounts_directories(snapshot: Snapshot, project: str, spec: ServiceSpec) -> None:
@@ -57,18 +57,18 @@ def check_run_mounts_directories(snapshot: Snapshot, project: str, spec: Service
     shared = _list_shared(pins, added, is_new_service=old is None)
     for key, pin in (*replaced, *_list_unused(snapshot, pins, added), *shared):
         if not _is_in_place(snapshot, pin, spec):
-            deployed = f", or use `dray run {project}/{spec.name}`" if old else ""
-            raise _build_refusal(snapshot, spec.name, key, pin, f"try again{deployed}")
+            target = f"{project}/{spec.name}" if old else spec.name
+            raise _build_refusal(snapshot, spec.name, key, pin, f"use `dray run {target}`")
 
 
 def _build_refusal(
     snapshot: Snapshot, service: str, key: str, pin: VolumePin, step: str
 ) -> FailedPrecondition:
     return FailedPrecondition(
-        f"this client is too old to deploy {key}, or does not send local directories: "
+        f"this client does not send the local directory {key}: "
         f"{service} would start without its data, which is in volume {pin.volume} on "
         f"{pinned_node_name(snapshot, pin)}; nothing was changed",
-        hint=f"upgrade dray on this computer, and {step}; to mount an existing path "
+        hint=f"{step}; to mount an existing path "
         "of the node instead, set `bind.create_host_path: false`",
         context={"field": f"services.{service}.volumes"},
     )
