@@ -50,8 +50,8 @@ LOAD: Final = OpenRelay(load_image=ImageIdentity("web:1", ""))
 class Nodes(node_pb2_grpc.NodeServiceServicer):
     """The nodes, and the leader's end of their relays."""
 
-    def __init__(self, size_mb: int, *, is_direct: bool) -> None:
-        self.size_mb, self.is_direct, self.checksum = size_mb, is_direct, 0
+    def __init__(self, size_mb: int) -> None:
+        self.size_mb, self.checksum = size_mb, 0
         for _ in range(size_mb):
             self.checksum = zlib.crc32(MEGABYTE, self.checksum)
         self.infos, self.servers, self.holders = {}, {}, {node_id(1)}
@@ -86,7 +86,6 @@ class Nodes(node_pb2_grpc.NodeServiceServicer):
         port.setblocking(False)
         self.infos[node] = SimpleNamespace(
             name=node,
-            sends_directly=self.is_direct,
             advertise_address="127.0.0.1",
             gossip_port=port.getsockname()[1],
         )
@@ -123,9 +122,10 @@ async def _accept(port: socket.socket, transport: Transport) -> None:
 
 async def measure(options: argparse.Namespace, *, is_direct: bool) -> dict[str, Any]:
     """Return who sent how many copies."""
-    nodes, clock = Nodes(options.mb, is_direct=is_direct), SystemClock()
+    nodes, clock = Nodes(options.mb), SystemClock()
     zones = {node_id(n + 1): f"z{n % options.zones}" for n in range(options.nodes)}
-    transfers = Transfers(nodes.broker, nodes.infos.get, secrets.token_bytes, clock)
+    infos = nodes.infos if is_direct else {}  # without the nodes' addresses, the leader relays
+    transfers = Transfers(nodes.broker, infos.get, secrets.token_bytes, clock)
     copier = NodeCopier(transfers, nodes.broker, lambda: zones, clock)
     first, *targets = zones
     copier.add_holder("web", first)

@@ -11,7 +11,6 @@ from dray.views.text import join_truncated, pluralize
 
 PREVIEW_TIMEOUT_S: Final = 10.0  # for all containers; a drain or a move waits for the list
 PATHS_MAX: Final = 8  # of one container
-OLDER_NODE: Final = ChangedFiles(problem="its node runs an older release")
 _LINES_MAX: Final = 20
 _NAMES_SHOWN_MAX: Final = 20
 

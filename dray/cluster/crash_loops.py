@@ -59,7 +59,7 @@ def is_retrying(report: AttemptReport, now_unix_s: float) -> bool:
 
 
 def restart_count(report: AttemptReport) -> int:
-    """Return how often a task was restarted; older nodes count only within the policy's window."""
+    """Return how often a task was restarted; a stored task may lack `restarts_total`."""
     return max(report.restarts_total, min(report.restarts, report.attempt - 1))
 
 

@@ -6,10 +6,7 @@ from dray.views import DatabaseLoss
 
 
 def describe_database_loss(loss: DatabaseLoss) -> str:
-    """Return the warning of a dry run.
-
-    Clients before `wire_minor` 20 recognize both warnings by their first words.
-    """
+    """Return the warning of a dry run."""
     if not loss.path:
         return describe_unknown_loss(f"{loss.service} was not read: {loss.problem}")
     return (

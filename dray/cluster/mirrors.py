@@ -24,7 +24,7 @@ def mount_server_directory(directory: ServerDirectory, bind: Mount) -> Mount:
         bind.target,
         read_only=True,
         bind=BindOptions(selinux=selinux) if selinux else None,
-        # An older node waits for this version, instead of mounting an empty tmpfs.
+        # Stored specs have this digest, so leaving it out would replace their tasks.
         files_digest=_digest_place(directory),
         server_directory=directory,
     )

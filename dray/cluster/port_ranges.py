@@ -1,7 +1,7 @@
 """Converts between single published ports and ranges, which are one entry for many ports.
 
-Older releases read a range as its first port. So a service has ranges only if it has more ports
-than those releases can publish one by one.
+A service has ranges only if it has more ports than can be published one by one. Specs are stored in
+this form, so another rule would replace the tasks of unchanged services.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SHORT_RANGE_PORTS_MAX: Final = 256
 LONG_RANGES_MAX: Final = 64
 """Long ranges of a node; new connections pass their rules one by one."""
 
-_RANGE_PORTS_MIN: Final = 10  # so that older nodes still publish neighbours such as 5060 and 5061
+_RANGE_PORTS_MIN: Final = 10  # neighbours such as 5060 and 5061 stay single ports
 _UNMERGED_PORTS_MAX: Final = {
     PublishMode.INGRESS: INGRESS_ENTRIES_MAX,
     PublishMode.HOST: SINGLE_PORTS_MAX,

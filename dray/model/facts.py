@@ -16,7 +16,7 @@ from dray.model.ports import PublishedPort
 from dray.model.task import ServiceKey, ServiceRevision
 from dray.names import NodeId
 
-FACTS_BYTES_MAX: Final = 65_536  # of all facts of one node; older releases receive no more
+FACTS_BYTES_MAX: Final = 65_536  # of all facts of one node; peers receive no more
 MEMBERS_MAX: Final = 1_000  # nodes that gossip is built and measured for
 ENDPOINTS_MAX: Final = 50_000  # endpoints in the cluster that it is built and measured for
 

@@ -15,7 +15,6 @@ from dray.model.mesh import MeshEntry
 from dray.model.resources import NodeCapacity
 from dray.model.values import StringMap
 from dray.names import ClusterId, NodeId, TaskId
-from dray.wire_versions import WireMinor
 
 
 class Availability(enum.Enum):
@@ -141,11 +140,10 @@ class NodeInfo:
         wire_minor: Minor version of the wire that it speaks: filled in by the scheduler.
         awaits_last_snapshots: The node's host shuts down, its containers have stopped, and it waits
             for its volumes to be replicated.
-        os_ids: `ID` and `ID_LIKE` of its os-release. Empty: an older release, whose capabilities
-            are unknown.
+        os_ids: `ID` and `ID_LIKE` of its os-release.
         missing_capabilities: The optional programs and kernel features that it lacks.
-        sends_directly: The node takes a `TransferGrant`; older releases do not.
-        inspects_layers: The node responds to a `LayerQuery`; older releases do not.
+        sends_directly: The node takes a `TransferGrant`; always true.
+        inspects_layers: The node responds to a `LayerQuery`; always true.
         is_shutting_down: The node's host shuts down, and it asks for its replicated volumes to be
             handed over.
         lacks_return_path: The node's kernel cannot keep the address of a client that another node
@@ -175,41 +173,6 @@ class NodeInfo:
     is_shutting_down: bool = False
     lacks_return_path: bool = False
     has_public_ipv6: bool = False
-
-    @property
-    def knows_placeholders(self) -> bool:
-        """Whether the node expands placeholders; older releases pass them on unchanged."""
-        return self.wire_minor >= WireMinor.PLACEHOLDERS
-
-    @property
-    def guards_singletons(self) -> bool:
-        """Whether the node enforces singleton leases; older releases run singletons without one."""
-        return self.wire_minor >= WireMinor.SINGLETON_LEASES
-
-    @property
-    def knows_shares(self) -> bool:
-        """Whether the node splits traffic between revisions; older releases cannot."""
-        return self.wire_minor >= WireMinor.TRAFFIC_SHARES
-
-    @property
-    def knows_attach(self) -> bool:
-        """Whether the node waits for a run's client; older releases start the run without input."""
-        return self.wire_minor >= WireMinor.ATTACH
-
-    @property
-    def knows_port_ranges(self) -> bool:
-        """Whether the node publishes all ports of a range; older releases only the first."""
-        return self.wire_minor >= WireMinor.PORT_RANGES
-
-    @property
-    def knows_directories(self) -> bool:
-        """Whether the node fills local directories; older releases would mount empty ones."""
-        return self.wire_minor >= WireMinor.LOCAL_DIRECTORIES
-
-    @property
-    def knows_mirrors(self) -> bool:
-        """Whether the node mounts a server's directory; with older releases, such a task waits."""
-        return self.wire_minor >= WireMinor.MIRRORS
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,8 +248,8 @@ class NodeUsage:
         memory_pressure_millis: PSI "some" of memory over 10 s.
         io_pressure_millis: PSI "some" of I/O over 10 s.
         etcd_disk_full: The disk of /var/lib/etcd has no space for etcd's next WAL segment.
-        memory_total_bytes: All memory of the host. 0: the node is older, and reports none of the
-            fields below.
+        memory_total_bytes: All memory of the host. 0: neither it nor the fields below have been
+            measured yet.
         other_cpu_millis: CPU that programs other than tasks use beyond the system reserve, averaged
             over minutes.
         other_memory_bytes: Memory that they use beyond the system reserve.

@@ -203,9 +203,8 @@ class AttemptReport:
         next_attempt_unix_s: When the backoff ends; 0 when no restart is due.
         image_digest: Digest that the image reference was resolved to; empty before PULLING is done.
         restarts_total: How often the task's container was restarted after an exit or a lost lease.
-            0 from older nodes.
         short_runs_s: Durations of its last consecutive short runs, oldest first
-            (`dray.cluster.crash_loops`). Empty: the last run was healthy, or the node is older.
+            (`dray.cluster.crash_loops`). Empty: the last run was healthy.
         interruption: Why dray or a reboot ended its last container; empty: it ended by itself.
         awaits_successor: The task's node has not begun an ordered stop, because the successor may
             be lost.

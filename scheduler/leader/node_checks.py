@@ -12,7 +12,6 @@ from dray.cluster.node_messages import TaskLayer
 from dray.cluster.relay_messages import LayerQuery, OpenRelay
 from dray.errors import (
     DrayError,
-    ErrorCode,
 )
 from dray.model import (
     ServiceKey,
@@ -181,8 +180,8 @@ class NodeChecks:
         """Return whether a node's daemon and engine respond; an image look-up involves both."""
         try:
             await self._puller.find_image(node_id, list_start_lookups(record))
-        except DrayError as error:
-            return error.code is ErrorCode.UNIMPLEMENTED  # a node of an older release
+        except DrayError:
+            return False
         return True
 
     async def _check_image(self, need: ImageNeed, record: ServiceRecord) -> ImageCheck:

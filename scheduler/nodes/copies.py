@@ -17,7 +17,6 @@ from dray.errors import (
     NotFound,
     PeerMisbehaved,
     Unavailable,
-    Unimplemented,
 )
 from dray.names import NodeId
 from dray.scheduler.nodes.core.copy_tree import CopyTree, RunningCopy
@@ -112,7 +111,7 @@ class _Attempts:
 
     def record_failure(self, source: NodeId, error: DrayError) -> None:
         requests = self.requests[source]
-        if isinstance(error, NotFound | Unimplemented):
+        if isinstance(error, NotFound):
             del requests[0]
             if not requests:
                 self.tree.holders.pop(source, None)

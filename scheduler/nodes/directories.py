@@ -20,17 +20,13 @@ _WORK_TIMEOUT_S: Final = 1_800.0  # for a node to read or write all files
 _SOURCES_MAX: Final = 50  # nodes that are tried for one copy
 
 
-def list_ready_nodes(
-    environment: SchedulerEnvironment, *, with_mirrors: bool = False
-) -> list[NodeId]:
+def list_ready_nodes(environment: SchedulerEnvironment) -> list[NodeId]:
     """Return the nodes that can take a command now."""
     state = environment.leadership.leader_state()
     return [
         node_id
         for node_id, node in (state.observed.nodes.items() if state else ())
-        if node.condition in (NodeCondition.READY, NodeCondition.ISOLATED)
-        and node.info is not None
-        and (node.info.knows_mirrors if with_mirrors else node.info.knows_directories)
+        if node.condition in (NodeCondition.READY, NodeCondition.ISOLATED) and node.info is not None
     ]
 
 

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import Final, TypeAlias
@@ -14,10 +13,8 @@ from dray.cluster.relay_messages import OpenRelay, ProjectImageRequest
 from dray.errors import (
     DeadlineExceeded,
     DrayError,
-    ErrorCode,
     InvalidRequest,
     NotFound,
-    PeerMisbehaved,
     ResourceExhausted,
     Unavailable,
 )
@@ -32,8 +29,6 @@ from dray.images import (
 from dray.model import NodeCondition, PullPolicy, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.nodes.copies import (
-    READ_TIMEOUT_S,
-    RELAYED_COPIES_MAX,
     STALL_TIMEOUT_S,
     CopyOrder,
     NodeCopier,
@@ -46,9 +41,6 @@ from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.state.image_traffic import Arrival
 from dray.scheduler.state.transfers import End
 from dray.views import ImageFetch, ImageIdentity, ImageInfo, ImageLayers, ImageLookup, ImageQuery
-from dray.wire_versions import WireMinor
-
-_IMAGE_MISSING_CODES: Final = (ErrorCode.NOT_FOUND, ErrorCode.UNIMPLEMENTED)
 
 PULL_TIMEOUT_S: Final = 1_800.0
 QUERY_TIMEOUT_S: Final = 10.0
@@ -83,65 +75,6 @@ async def copy_service_image(
     requests = [(node_id, OpenRelay(save_image=lookup)) for node_id, lookup in sources]
     from_holders = [OpenRelay(save_image=lookup) for lookup in by_name]
     await copier.copy(CopyOrder(subject, target, requests, from_holders, is_partial, on_progress))
-
-
-class ImageStreamer:
-    """Relays images to nodes of older releases, which take them only as the leader's response."""
-
-    def __init__(self, relays: RelayBroker) -> None:
-        """Start without copies."""
-        self._relays = relays
-        self._copy_semaphore = asyncio.Semaphore(RELAYED_COPIES_MAX)
-        self._interrupted_sources: set[NodeId] = set()  # their last copy broke off
-
-    async def stream_archive(
-        self, sources: Iterable[tuple[NodeId, ImageLookup]]
-    ) -> AsyncGenerator[bytes]:
-        """Yield the archive from the first node that has the image; one that broke off is last.
-
-        Raises:
-            NotFound: No node has it.
-            Unavailable: A node that may have it failed, or the copy broke off.
-        """
-        failure = ""
-        for node_id, lookup in sorted(
-            sources, key=lambda source: source[0] in self._interrupted_sources
-        ):
-            has_begun = False
-            try:
-                async with (
-                    self._copy_semaphore,
-                    contextlib.aclosing(self._read_from_node(node_id, lookup)) as pieces,
-                ):
-                    async for piece in pieces:
-                        has_begun = True
-                        yield piece
-            except DrayError as error:
-                if has_begun:
-                    self._interrupted_sources.add(node_id)
-                    raise Unavailable(f"the copy was interrupted: {error.message}") from error
-                failure = failure if error.code in _IMAGE_MISSING_CODES else error.message
-            if has_begun:
-                self._interrupted_sources.discard(node_id)
-                return
-        raise Unavailable(failure) if failure else NotFound("no other node has the image")
-
-    async def _read_from_node(self, node_id: NodeId, lookup: ImageLookup) -> AsyncGenerator[bytes]:
-        async with self._relays.open(node_id, OpenRelay(save_image=lookup)) as relay:
-            output, timeout_s = relay.output(), READ_TIMEOUT_S
-            while True:
-                try:
-                    async with asyncio.timeout(timeout_s):
-                        piece = await anext(output, None)
-                except TimeoutError:
-                    raise Unavailable(f"a node sent nothing for {timeout_s:g} s") from None
-                if piece is None:
-                    return
-                if not isinstance(piece, bytes):
-                    raise PeerMisbehaved("the node sent no archive")
-                if piece:  # an empty one only shows progress
-                    timeout_s = STALL_TIMEOUT_S
-                    yield piece
 
 
 async def ask_node[T](
@@ -295,19 +228,16 @@ class ImagePuller:
                 if image.image_id:
                     first = peer, replace(lookup, image_id=image.image_id)
                     return image, [first, *sources[index:]]
-            except DrayError as error:
-                is_complete &= error.code is ErrorCode.UNIMPLEMENTED
+            except DrayError:
+                is_complete = False
         if not is_complete:
             raise Unavailable("a node that may have it does not respond")
         return ImageInfo(), []
 
     def _build_target(self, node_id: NodeId, record: ServiceRecord, image: ImageInfo) -> End:
         """Return the request that makes a node load a copy of a revision's image."""
-        state = self._environment.leadership.leader_state()
-        node = state.observed.nodes.get(node_id) if state else None
-        name = reference_for_copied_image(record.spec.pinned_image.reference)
-        if node and node.info and node.info.wire_minor >= WireMinor.SPARE_IMAGES:
-            name = record.spare_image_name or name
+        reference = record.spec.pinned_image.reference
+        name = record.spare_image_name or reference_for_copied_image(reference)
         if not record.has_project_image:
             identity = ImageIdentity(name, image.image_id, ImageLayers(image.layers))
             return node_id, OpenRelay(load_image=identity)
@@ -320,11 +250,7 @@ class ImagePuller:
         return node_id, OpenRelay(project_images=ProjectImageRequest(record.project, load=identity))
 
     async def _count_held_layers(self, target: End) -> int | None:
-        """Ask a node by an empty archive; None: it has the image, and has given it this name.
-
-        Raises:
-            NotFound: Its release takes no such copy.
-        """
+        """Ask a node by an empty archive; None: it has the image, and has given it this name."""
         try:
             async with asyncio.timeout(STALL_TIMEOUT_S), self._relays.open(*target) as relay:
                 await relay.end_input()

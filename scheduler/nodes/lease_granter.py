@@ -185,8 +185,6 @@ async def renew_as_deputy(
         DrayError: None was renewed.
     """
     leader, assignment = snapshot.leader, snapshot.assignments.get(node_id)
-    if leader is not None and not leader.record.checks_deputy_leases:
-        raise Unavailable("the leader is of an older release, and alone renews leases")
     if leader is not None and leader.record.sole_lease:
         raise Unavailable("the leader is the sole manager, and alone renews leases")
     tasks = assignment.tasks if assignment else ()

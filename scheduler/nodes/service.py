@@ -57,7 +57,7 @@ from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.core.image_sources import image_sources
 from dray.scheduler.nodes.core.mesh import MeshDirectory, find_public_address
 from dray.scheduler.nodes.gossip_key_retirement import retire_gossip_keys
-from dray.scheduler.nodes.images import ImageStreamer, copy_service_image
+from dray.scheduler.nodes.images import copy_service_image
 from dray.scheduler.nodes.lease_granter import renew_as_deputy
 from dray.scheduler.nodes.loop_throttle import LoopThrottle
 from dray.scheduler.nodes.message_encoder import MessageEncoder
@@ -160,7 +160,6 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             clock,
         )
         self._copier = NodeCopier(self.transfers, self.relays, lambda: self._cached_zones, clock)
-        self._image_streamer = ImageStreamer(self.relays)
 
     def add_to(self, server: grpc.aio.Server, callers: Authenticator | None = None) -> None:
         """Register all RPCs with a server that is not started yet.
@@ -718,14 +717,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             chains = tuple(filter(is_digest, request.held_chains[:HELD_CHAINS_MAX]))
             sources = [(peer, replace(lookup, held_chains=chains)) for peer, lookup in sources]
             async with guard_stream(partial(self._recheck_member, context, node_id)):
-                if request.accepts_relay:
-                    target = (node_id, OpenRelay(task_image=TaskImageTarget(task_id)))
-                    await copy_service_image(self._copier, target, sources, is_partial=bool(chains))
-                    return
-                archive = self._image_streamer.stream_archive(sources)
-                async with contextlib.aclosing(archive) as pieces:
-                    async for piece in pieces:
-                        await context.write(node_pb2.CopyImageResponse(archive=piece))
+                target = (node_id, OpenRelay(task_image=TaskImageTarget(task_id)))
+                await copy_service_image(self._copier, target, sources, is_partial=bool(chains))
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), error.message)
 

@@ -86,8 +86,6 @@ async def _prepare_image(
             await fetch()
             info = await puller.find_image(node_id, list_start_lookups(record, is_fresh=True))
     except DrayError as error:
-        if error.code is ErrorCode.UNIMPLEMENTED:  # a node of an older release
-            return ImageCheck()
         # Errors of the relay, such as a lost node, do not name the image.
         is_refused = isinstance(error, NotFound | PermissionDenied) and "image" in error.context
         is_full = isinstance(error, ResourceExhausted) and not _FULL_DISK_KEYS.isdisjoint(

@@ -119,8 +119,6 @@ def _describe_node_reason(reason: reasons.NodeReason) -> str:
             return f"{count} of its tasks wait before leaving drained nodes (unavailable_max)"
         case reasons.KeptContainerWaits(node):
             return f"waits for {node}, which has its container; `dray restart` starts a new one"
-        case reasons.RestartUnsupported(node):
-            return f"the release of dray on {node} cannot restart in place; upgrade that node"
         case reasons.ReplacementStarting(service, slot, node):
             return (
                 f"{slot_name(service, slot)} replaces a lost task, and leaves {node} once it "

@@ -197,13 +197,6 @@ class KeptContainerWaits:
 
 
 @dataclass(frozen=True, slots=True)
-class RestartUnsupported:
-    """A node's release would replace a container that is to restart in place."""
-
-    node: str
-
-
-@dataclass(frozen=True, slots=True)
 class HostTieBroken:
     """A service that is reached through the host runs on another node."""
 
@@ -222,7 +215,6 @@ NodeReason: TypeAlias = (
     | DrainOverBudget
     | ReplacementStarting
     | KeptContainerWaits
-    | RestartUnsupported
     | HostTieBroken
 )
 

@@ -113,7 +113,7 @@ async def migrate_cluster(
     """Migrate a scheduler's cluster, completing an interrupted earlier attempt if there is one.
 
     Raises:
-        FailedPrecondition: There is no cluster, or its schedulers are an older release.
+        FailedPrecondition: There is no cluster, no scheduler leads, or one does not stop.
         DrayError: Those of both stores.
     """
     sealer = Sealer(target.secrets_key, secrets.token_bytes)
@@ -214,8 +214,7 @@ async def _announce_to_nodes(store: Store, record: MoveRecord, clock: Clock) -> 
             return
     await store.commit(Txn((), (Delete(MIGRATION_TARGET_KEY),)))
     raise FailedPrecondition(
-        "the nodes cannot be notified: no scheduler leads, or it is an older release",
-        hint="upgrade dray on all nodes, and see `dray status`",
+        "the nodes cannot be notified: no scheduler leads", hint="see `dray status`"
     )
 
 
@@ -253,8 +252,7 @@ async def close_old_store(store: Store, clock: Clock) -> None:
             return
     await reopen_old_store(store)
     raise FailedPrecondition(
-        f"the scheduler at {running[0]} does not stop: it is an older release",
-        hint="upgrade dray on all nodes first",
+        f"the scheduler at {running[0]} does not stop", hint="see its log, then run it again"
     )
 
 

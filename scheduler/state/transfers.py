@@ -132,9 +132,7 @@ class Transfers:
         pair = (source[0], target[0])
         grant = self._make_grant(*pair, subject)
         detour = self._detours.get(pair)
-        if not grant.secret:
-            self.note_older_node(*pair)
-        elif detour is not None and self._clock.monotonic_s() < detour.retry_at_s:
+        if detour is not None and self._clock.monotonic_s() < detour.retry_at_s:
             grant = replace(grant, secret=b"")
         async with contextlib.AsyncExitStack() as stack:
             receiver, _ = await self._open_end(stack, target, grant)
@@ -155,11 +153,9 @@ class Transfers:
                 raise
 
     def _make_grant(self, source: NodeId, target: NodeId, subject: str) -> TransferGrant:
-        """Return a grant; it has no secret unless two nodes are known to send directly."""
+        """Return a grant; it has no secret unless it is between two nodes that have connected."""
         sender, receiver = self._find_info(source), self._find_info(target)
-        if source == target or not (
-            sender and sender.sends_directly and receiver and receiver.sends_directly
-        ):
+        if source == target or sender is None or receiver is None:
             return TransferGrant(source, target, subject)
         address, port = receiver.advertise_address, receiver.gossip_port
         secret, names = self._random_bytes(_SECRET_BYTES), (sender.name, receiver.name)
@@ -182,14 +178,6 @@ class Transfers:
         if not isinstance(report, TransferReport):
             raise PeerMisbehaved("a node has ignored the grant of a transfer")
         return relay, report.problem
-
-    def note_older_node(self, source: NodeId, target: NodeId) -> None:
-        """Record a relayed transfer, if the release of one of its nodes is the reason."""
-        for info in map(self._find_info, (source, target)):
-            if info is not None and not info.sends_directly:
-                self._note_detour(
-                    (source, target), f"{info.name} runs an earlier release of dray", 0.0
-                )
 
     def _note_detour(self, pair: tuple[NodeId, NodeId], reason: str, retry_after_s: float) -> None:
         now_s = self._clock.monotonic_s()

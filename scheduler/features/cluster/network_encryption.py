@@ -59,8 +59,8 @@ async def run_encryption_changes(
 
 def _list_nodes(snapshot: Snapshot, observations: Observations) -> dict[str, ConnectedNode | None]:
     return {
-        record.name: ConnectedNode(info.wire_minor, observations.get_encryption_report(node_id))
-        if observations.is_connected(node_id) and (info := observations.node_info(node_id))
+        record.name: ConnectedNode(observations.get_encryption_report(node_id))
+        if observations.is_connected(node_id)
         else None
         for node_id, record in snapshot.nodes.items()
     }

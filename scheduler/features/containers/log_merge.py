@@ -18,11 +18,10 @@ from typing import Any, Final
 from dray.cluster.relay_messages import OpenRelay
 from dray.convert import from_proto
 from dray.daemon.log_search import LinePattern
-from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, NotLeader
+from dray.errors import DrayError, InvalidRequest, NotFound, NotLeader
 from dray.model import ServiceKey, ServiceRevision
 from dray.names import NodeId, is_run_of, job_of_run, run_name
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.interfaces import Relay
 from dray.scheduler.state.core.lookup import find_project, find_service
 from dray.scheduler.state.environment import SchedulerEnvironment, StateProvider
 from dray.scheduler.store.core.records import ProjectRecord
@@ -40,7 +39,6 @@ from dray.views import (
     StreamLogsResponse,
 )
 from dray.views.text import join_truncated
-from dray.wire_versions import WireMinor
 
 TAIL_LINES_MAX: Final = 100_000
 NODES_PER_QUERY_MAX: Final = 500  # nodes of one query
@@ -101,9 +99,7 @@ class LogMerger:
             attempts=(),
         )
         yield StreamLogsResponse(header, is_filtered=query.has_filter)
-        nodes, skipped = _select_nodes(state, query)
-        if skipped:
-            yield StreamLogsResponse(notices=skipped)
+        nodes = _select_nodes(state, query)
         if query.previous:
             query, nodes, notices = await self._select_previous(query, nodes)
             if notices:
@@ -268,7 +264,9 @@ class LogMerger:
         node_query, pause_s, is_disconnected, has_begun = query, 0.0, False, False
         while True:
             try:
-                async with self._open_relay(node_id, node_query) as relay:
+                async with self._environment.relays.open(
+                    node_id, OpenRelay(logs=node_query)
+                ) as relay:
                     async for message in relay.output():
                         pause_s, is_disconnected = 0.0, False  # a busy node opens it to refuse
                         if isinstance(message, LogLines):
@@ -305,7 +303,8 @@ class LogMerger:
             async with contextlib.AsyncExitStack() as lookup:
                 if not has_tasks:  # most have no lines: they should not use up the relays
                     await lookup.enter_async_context(nodes.lookups)
-                async with self._open_relay(node_id, replace(query, follow=False)) as relay:
+                request = OpenRelay(logs=replace(query, follow=False))
+                async with self._environment.relays.open(node_id, request) as relay:
                     async for message in relay.output():
                         await lookup.aclose()
                         if isinstance(message, LogLines | LogNotice):
@@ -318,14 +317,6 @@ class LogMerger:
                 if has_tasks
                 else LogNotice(None, message=f"{text}: {error.message}")
             )
-
-    @contextlib.asynccontextmanager
-    async def _open_relay(self, node_id: NodeId, query: LogQuery) -> AsyncIterator[Relay]:
-        """Open a relay to a node; refuse one that would ignore the query's filters."""
-        async with self._environment.relays.open(node_id, OpenRelay(logs=query)) as relay:
-            if query.has_filter and _is_outdated(self._states.current(), node_id):
-                raise FailedPrecondition("its version of dray cannot filter logs; upgrade it")
-            yield relay
 
     def _missing_lines_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
         text = f"lines from node {self._node_name(node_id)} are missing: {error.message}"
@@ -417,31 +408,14 @@ def _list_kept_revisions(snapshot: Snapshot, query: LogQuery) -> tuple[int, ...]
     return tuple(range(number, query.revision))
 
 
-def _is_outdated(state: ClusterState, node_id: NodeId) -> bool:
-    """Return whether a node's release neither archives nor filters logs."""
-    observed = state.leader_state.observed.nodes.get(node_id) if state.leader_state else None
-    info = observed.info if observed else None
-    return info is not None and info.wire_minor < WireMinor.LOG_ARCHIVE
-
-
-def _select_nodes(
-    state: ClusterState, query: LogQuery
-) -> tuple[_QueriedNodes, tuple[LogNotice, ...]]:
-    """Return the nodes to ask, and a notice for those that cannot have archived logs."""
+def _select_nodes(state: ClusterState, query: LogQuery) -> _QueriedNodes:
+    """Return the nodes with the query's tasks, and those that may have archived its logs."""
     with_tasks = _nodes_for_query(state, query)
     # The record of a run has all its nodes.
     is_run = bool(query.services) and all(map(job_of_run, query.services))
     if is_run or query.removed_since_unix_s or query.tail == 0:
-        return _QueriedNodes(with_tasks, []), ()
-    records = state.snapshot.nodes
-    outdated = {node_id for node_id in records if _is_outdated(state, node_id)}
-    nodes = _QueriedNodes(with_tasks, sorted(records.keys() - outdated - set(with_tasks)))
-    if not outdated or not (query.has_filter or query.tail is None):
-        return nodes, ()
-    names = sorted(records[node_id].name for node_id in outdated)
-    listed = join_truncated(names, _LISTED_NODES_MAX)
-    text = f"nodes with an older version of dray keep no logs of removed containers: {listed}"
-    return nodes, (LogNotice(None, message=text),)
+        return _QueriedNodes(with_tasks, [])
+    return _QueriedNodes(with_tasks, sorted(state.snapshot.nodes.keys() - set(with_tasks)))
 
 
 def _format_targets(query: LogQuery) -> str:

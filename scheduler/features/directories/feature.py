@@ -46,7 +46,6 @@ from dray.scheduler.features.directories.core import (
 from dray.scheduler.features.directories.distribution import Distribution
 from dray.scheduler.features.directories.mirroring import Mirroring, inspect_server_directory
 from dray.scheduler.features.directories.retirement import Retirement
-from dray.scheduler.features.volumes.core.inventory.unchecked_nodes import SEARCH_LIMITS
 from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.features.volumes.handlers.inventory import NODES_MAX, InventoryHandlers
 from dray.scheduler.nodes.core.directories import Version, rank_holders
@@ -111,17 +110,14 @@ class DirectoryHandlers(RelayHandlers):
             for item in request.server_directories
         ]
         state = self._states.current()
-        observed = state.leader_state.observed.nodes if state.leader_state else {}
         pins = state.snapshot.volume_pins.values()
         volumes = {pin.volume for pin in pins if pin.project == project and not pin.is_removed}
-        older = (n.info for n in observed.values() if n.info and not n.info.knows_directories)
         response = LocateDirectoriesResponse(
             volumes=tuple(sorted(name for name in volumes if not name.startswith("/"))),
             locations=tuple(locations),
             is_tenant=is_tenant,
-            older_nodes=tuple(sorted(info.name for info in older)),
             server_directories=tuple(server_directories),
-            has_mirrors=all(node.info.knows_mirrors for node in observed.values() if node.info),
+            has_mirrors=True,
         )
         return HandlerResult(response, state)
 
@@ -144,8 +140,7 @@ class DirectoryHandlers(RelayHandlers):
         ready = filter(None, map(snapshot.nodes.get, list_ready_nodes(self._environment)))
         active = {node.name for node in ready if node.availability is Availability.ACTIVE}
         for inventory in found:
-            is_unknown = inventory.problem and inventory.problem not in SEARCH_LIMITS
-            if is_unknown and inventory.node in active:  # a new volume would hide its data
+            if inventory.problem and inventory.node in active:  # a new volume would hide its data
                 raise Unavailable(
                     f"it is unknown whether {inventory.node} has data of {project}: "
                     f"{inventory.problem}",

@@ -43,7 +43,7 @@ async def inspect_server_directory(
     node_id = environment.mirror.snapshot.node_names.get(directory.node)
     if node_id is None:
         return DirectoryReport(directory.node, mirror=MirrorState(is_missing=True))
-    if node_id not in list_ready_nodes(environment, with_mirrors=True):
+    if node_id not in list_ready_nodes(environment):
         return DirectoryReport(directory.node, problem="the node is not ready")
     try:
         state = await ask_mirror(
@@ -68,7 +68,7 @@ class MirroredDirectory:
     async def refresh(self, users: MirrorUsers) -> str:
         """Bring the latest version to the nodes; return a problem, or nothing."""
         environment, directory = self._environment, self._directory
-        ready = set(list_ready_nodes(environment, with_mirrors=True))
+        ready = set(list_ready_nodes(environment))
         server = environment.mirror.snapshot.node_names.get(directory.node)
         others = rank_holders(name_mirror(directory), (n for n in ready if n != server))
         targets = {*others[: HOLDERS_MIN - 1], *(users.keys() & ready)}

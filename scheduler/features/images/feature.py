@@ -300,7 +300,7 @@ def _check_names(project: str, *references: str) -> None:
     if not project:
         raise PermissionDenied(
             "a tenant's images belong to a project, and the request names none",
-            hint="set `project` in the request, or upgrade dray on this computer",
+            hint="set `project` in the request",
         )
     check_project_name(project)
     if not all(map(is_reference, references)):

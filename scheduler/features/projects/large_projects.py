@@ -78,7 +78,7 @@ class LargeProjectHandlers(Handlers):
         if len(records) > PAGE_ITEMS_MAX or size_bytes > MESSAGE_BYTES_MAX - PROJECT_CHUNK_BYTES:
             raise ResourceExhausted(
                 f"project {request.project} is larger than one message",
-                hint="GetLargeProject returns it in parts; upgrade the client",
+                hint="GetLargeProject returns it in parts",
             )
         record = find_project(state.snapshot, request.project)
         spec = project_spec(state.snapshot, request.project)

@@ -10,7 +10,7 @@ from typing import Final
 from dray.api.v1 import cluster_pb2
 from dray.cluster.relay_messages import OpenRelay, RebootOrder
 from dray.daemon.failures import log_failure
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, NotLeader
+from dray.errors import DrayError, FailedPrecondition, NotFound, NotLeader
 from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import Right
@@ -161,8 +161,7 @@ class RebootService(Handlers):
                 async for _ in relay.output():
                     pass
         except DrayError as error:
-            is_old = error.code is ErrorCode.UNIMPLEMENTED
-            return "its dray is too old" if is_old else error.message
+            return error.message
         except TimeoutError:
             return "it does not respond"
         return ""

@@ -12,7 +12,7 @@ from dray.api.v1 import cluster_pb2, directories_pb2
 from dray.cluster.changed_files import describe_discarded_files
 from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.convert.wire import HOST_FILE_BYTES_MAX
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest, NotFound
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound
 from dray.model import NodeRecord, ProjectSpec, string_map
 from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.application.feature import Feature, Handlers, LeadingDaemon, Loops
@@ -54,7 +54,6 @@ from dray.views import (
     TakeoverPhase,
 )
 from dray.views.text import join_truncated
-from dray.wire_versions import WireMinor
 
 NODES_MAX: Final = 200
 LIST_TIMEOUT_S: Final = 5.0
@@ -88,9 +87,8 @@ class TakeoverHandlers(Handlers):
                     reports = await send_command(
                         self._environment.relays, node.node_id, command, None
                     )
-            except (DrayError, TimeoutError) as error:
-                is_old = isinstance(error, DrayError) and error.code is ErrorCode.UNIMPLEMENTED
-                unasked.append(node.name + " (an earlier release of dray)" * is_old)
+            except DrayError, TimeoutError:
+                unasked.append(node.name)
                 return []
             return [replace(p, node=node.name) for report in reports for p in report.projects]
 
@@ -188,7 +186,6 @@ class TakeoverHandlers(Handlers):
     ) -> tuple[TakeoverPlan, ComposeReport]:
         """Return the plan for the containers as they are now, and the node's last report."""
         await asyncio.to_thread(check_project, spec)
-        self._check_node_release(node)
         command = ComposeCommand(ComposeAction.INSPECT, spec.name)
         reports = await send_command(
             self._environment.relays, node.node_id, command, INSPECT_TIMEOUT_S
@@ -211,20 +208,6 @@ class TakeoverHandlers(Handlers):
                 hint="run `docker compose up -d` first, or accept that with --force",
             )
         return plan, reports[-1]
-
-    def _check_node_release(self, node: NodeRecord) -> None:
-        leader = self._states.current().leader_state
-        observed = leader.observed.nodes.get(node.node_id) if leader else None
-        if (
-            observed
-            and observed.info
-            and 0 < observed.info.wire_minor < WireMinor.COMPOSE_INSPECTION
-        ):
-            raise FailedPrecondition(
-                f"{node.name} runs an earlier release of dray, which cannot check the host names "
-                "and databases of containers",
-                hint="finish the upgrade first",
-            )
 
     async def _claim_directories(
         self, request: Any, project: str, claims: Sequence[DirectoryClaim], *, is_dry_run: bool

@@ -32,7 +32,6 @@ from dray.scheduler.features.cluster_backups.feature import build_backup_config
 from dray.scheduler.features.upgrades.bundles import BundleStore
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts
 from dray.scheduler.features.upgrades.core.start import UpgradeRequest, check_bundle, start_upgrade
-from dray.scheduler.features.upgrades.core.stranded import check_nothing_is_stranded
 from dray.scheduler.features.upgrades.loop import UpgradeLoop
 from dray.scheduler.state.environment import (
     HandlerResult,
@@ -60,7 +59,6 @@ class UpgradeService(Handlers):
     def __init__(self, app: Application) -> None:
         super().__init__(app)
         self._loop: UpgradeLoop | None = None
-        self.has_entry_command = False  # the setting `on_entry_change`; known once it leads
         directory = app.environment.scratch_directory
         self.store = None if directory is None else BundleStore(directory / "bundles")
 
@@ -165,9 +163,6 @@ class UpgradeService(Handlers):
                 *(call.user, call.now_unix_s),
             )
             upgrade = start_upgrade(snapshot.upgrade, asked, facts)
-            if upgrade.is_rollback and upgrade != snapshot.upgrade:
-                has_command = self.has_entry_command
-                check_nothing_is_stranded(snapshot, upgrade.version, has_entry_command=has_command)
             return Draft(
                 (Compare(UPGRADE_KEY, CompareField.MOD_REVISION, revision), *conditions),
                 () if upgrade == snapshot.upgrade else (Put(UPGRADE_KEY, encode(upgrade)),),
@@ -224,7 +219,6 @@ def _list_loops(daemon: Daemon) -> Loops:
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
     app, backups = daemon.app, build_backup_config(daemon)
     service, fence = app.get(UpgradeService), daemon.term.fence
-    service.has_entry_command = bool(daemon.settings.on_entry_change.strip())
     loop = UpgradeLoop(
         app.environment, daemon.streams, fence, daemon.etcd.members, backups, service.store
     )

@@ -28,7 +28,6 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.etcd.members import EtcdMember
 from dray.scheduler.store.interface import Compare, Put
 from dray.views import Upgrade, UpgradePhase
-from dray.wire_versions import WireMinor
 
 POLL_INTERVAL_S: Final = 0.5
 ETCD_TIMEOUT_S: Final = 10.0
@@ -140,8 +139,6 @@ class UpgradeLoop:
             version=info.version[:100],
             architecture=info.platform.architecture[:100],
             address=info.advertise_address,
-            is_too_old=observations.is_connected(node_id)
-            and info.wire_minor < WireMinor.SELF_UPGRADE,
             report=self._streams.get_upgrade_report(node_id),
         )
 

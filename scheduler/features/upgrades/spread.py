@@ -1,7 +1,7 @@
 """Brings the bundle to each node from other nodes, before that node is told to stage it.
 
-This only spares the managers' links. A node that it fails for, such as one of an older release,
-gets its order all the same, and downloads the bundle from a manager.
+This only spares the managers' links. A node that it fails for gets its order all the same, and
+downloads the bundle from a manager.
 """
 
 from __future__ import annotations

@@ -69,8 +69,6 @@ class NodeConnection:
         except TimeoutError:
             raise Unavailable(f"node {self.name} has not responded for {timeout_s:g} s") from None
         except DrayError as error:
-            if error.code is ErrorCode.UNIMPLEMENTED:
-                error.message = "it runs a release of dray without replication"
             if error.code is not ErrorCode.UNAVAILABLE:
                 self.has_refused = True
                 error.message = f"{self.name}: {error.message}"

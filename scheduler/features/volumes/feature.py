@@ -41,15 +41,14 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
 
 
 def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
-    observed = state.leader_state.observed if state.leader_state else None
-    nodes = observed.nodes if observed else {}
+    nodes = state.leader_state.observed.nodes if state.leader_state else {}
     arrivals = state.leader_state.image_arrivals if state.leader_state else {}
     return {
         "volumes": partial(problems.list_replication_symptoms, state.snapshot),
         "lost writes": partial(list_loss_symptoms, state.snapshot),
         "databases": partial(problems.list_server_symptoms, state.snapshot),
         "data": partial(list_data_symptoms, state.snapshot, nodes),
-        "databases in containers": partial(list_layer_symptoms, state.snapshot, nodes, observed),
+        "databases in containers": partial(list_layer_symptoms, state.snapshot, nodes),
         "unused databases": partial(list_unused_copy_symptoms, state.snapshot),
         "host paths": partial(list_host_path_symptoms, state.snapshot, nodes),
         "mirrors": partial(list_frozen_mirror_symptoms, state.snapshot),

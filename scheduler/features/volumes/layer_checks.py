@@ -17,9 +17,6 @@ async def require_no_layer_database(attempt: Attempt) -> None:
     """
     view, relays = attempt.term.view(), attempt.term.environment.relays
     for node_id, task in list_replaced_tasks(view.snapshot, [key_of(p) for p in attempt.pins]):
-        node = view.observed.nodes.get(node_id)
-        if node and node.info and not node.info.inspects_layers:  # an older release
-            continue
         need = LayerNeed(task.slot.service_key, task.service_revision, node_id, task.task_id)
         layer = await query_layer(relays, need)
         if layer.databases or layer.problem:

@@ -241,7 +241,7 @@ def _project_parts(
         tuple(network for network in specs if network.key in networks),
         volumes,
         tuple(sorted(creatable)),
-        _content_refs(snapshot, project, records),
+        _content_refs(project, records),
         addresses,
         shares,
         _list_member_services(snapshot, name),
@@ -328,19 +328,9 @@ def _may_create_volume(
 
 
 def _content_refs(
-    snapshot: Snapshot, project: ProjectRecord, records: Collection[ServiceRecord]
+    project: ProjectRecord, records: Collection[ServiceRecord]
 ) -> tuple[ContentRef, ...]:
-    """Return the files that these revisions name, their secrets, and all credentials.
-
-    A node of an earlier release takes the last content of each key for all its tasks, so those of
-    the revisions that services are updated to come last.
-    """
-
-    def is_target(record: ServiceRecord) -> bool:
-        key = ServiceKey(record.project, record.spec.name)
-        newest = snapshot.services.get(key, record)
-        return record.revision == target_revision(newest, snapshot.rollouts.get(key))
-
+    """Return the files that these revisions name, their secrets, and all credentials."""
     secrets: set[FileKey] = set()
     for record in records:
         mounts = record.spec.task.container.secrets
@@ -351,5 +341,4 @@ def _content_refs(
         for ref in project.contents
         if ref.kind is ContentKind.REGISTRY_AUTH or (ref.kind, ref.key) in secrets
     ]
-    files = [ref for record in sorted(records, key=is_target) for ref in record.files]
-    return (*shared, *reversed(dict.fromkeys(reversed(files))))
+    return (*shared, *dict.fromkeys(ref for record in records for ref in record.files))

@@ -14,7 +14,6 @@ from typing import Final
 from dray.cluster.node_messages import EncryptionReport
 from dray.model import NO_KEY, EncryptionPhase, NetworkEncryption, NetworkSpec
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.wire_versions import WireMinor
 
 TEST_TIMEOUT_S: Final = 45.0  # WireGuard repeats a lost handshake after 5 s
 SLOW_STEP_S: Final = 10.0  # after this long, the record says what a step waits for
@@ -27,7 +26,6 @@ NAMED_NODES_MAX: Final = 3
 class ConnectedNode:
     """What a connected node has told the leader."""
 
-    wire_minor: int
     report: EncryptionReport | None = None
 
 
@@ -144,8 +142,6 @@ def _find_cause(state: NetworkEncryption, node: ConnectedNode | None) -> tuple[i
         # Its containers may be running, and would be cut off. In CLOSING it has the new key.
         is_needed = not state.is_forced and state.phase is not EncryptionPhase.CLOSING
         return (0, "it is not connected") if is_needed else None
-    if node.wire_minor < WireMinor.ENCRYPTION:
-        return 0, "its release of dray cannot encrypt: upgrade it"
     if node.report is None or node.report.step != state.step:
         return 1, "it has not responded yet"
     if node.report.setup_problem:

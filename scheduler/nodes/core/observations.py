@@ -151,7 +151,7 @@ class Observations:
         node.incarnation, node.info = hello.node.life, hello.node
         node.decode_error = ""
         node.goodbye = node.encryption = None
-        # It may have returned with an older release.
+        # It reports these again on every stream.
         node.kept_volumes = node.service_ports = node.cached_observation = None
         node.busy_ports, node.layers = (), None
         node.entry = node.floating = None

@@ -74,15 +74,6 @@ def is_eligible(
         has_task: It runs there already: then only a taint NO_EXECUTE counts, and nothing that is
             unknown while the node's engine is away.
     """
-    if spec.task.container.placeholders and not (has_task or info.knows_placeholders):
-        return False
-    mounts = spec.task.container.mounts
-    if not (has_task or info.knows_directories) and any(mount.is_shipped for mount in mounts):
-        return False
-    if not (has_task or info.knows_port_ranges) and any(port.target_end for port in spec.ports):
-        return False
-    if spec.dray.singleton and not (has_task or info.guards_singletons):
-        return False
     return not ineligibility_reason(spec, record, info, has_task=has_task)
 
 

@@ -285,9 +285,6 @@ def _describe_failed_condition(
         case RefusalReason.PLATFORM:
             platform = f"{node.platform.os}/{node.platform.architecture}"
             return f"it is {platform}; use an image for it, and set platform: {platform}"
-        case RefusalReason.OUTDATED_NODE_VERSION:
-            lacks = _describe_missing_feature(group)
-            return f"it runs an older release, which cannot {lacks}; upgrade dray there"
         case RefusalReason.COLOCATION_GROUP_TOO_LARGE:
             assert group.colocation_group is not None
             names = ", ".join(service.service for service, _, _ in group.colocation_group.tasks)
@@ -321,18 +318,6 @@ def _describe_failed_condition(
             )
         case _:
             return f"{reason.value} excludes it"
-
-
-def _describe_missing_feature(group: TaskGroup) -> str:
-    """Return what the tasks need that an older release cannot do."""
-    spec = group.spec
-    if any(mount.is_shipped for mount in spec.task.container.mounts):
-        return "mount local directories"
-    if any(port.target_end for port in spec.ports):
-        return "publish so many ports"
-    if spec.dray.run is not None and spec.dray.run.is_attached:
-        return "attach to a run"
-    return "run singletons" if spec.dray.singleton else "expand {{…}} placeholders"
 
 
 def _describe_pinning(group: TaskGroup, node: PlacementNode) -> str:

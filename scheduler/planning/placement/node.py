@@ -97,11 +97,6 @@ class PlacementNode:
         is_manager: Its role is manager.
         address: Its IP address; empty: it is not known.
         engine_labels: Labels of its Docker Engine.
-        supports_placeholders: It fills in placeholders of tasks.
-        supports_singletons: It stops singletons before their lease expires.
-        supports_attach: It waits for the client of an attached run.
-        supports_port_ranges: It publishes all ports of a range.
-        supports_directories: It fills local directories.
         availability: Whether an operator has paused or drained it; only for explanations.
         not_ready_reason: What else keeps new tasks away, such as "it is down"; only for
             explanations.
@@ -118,14 +113,9 @@ class PlacementNode:
     is_manager: bool = False
     address: str = ""
     engine_labels: StringMap = ()
-    supports_placeholders: bool = True
-    supports_singletons: bool = True
-    supports_attach: bool = True
     availability: Availability = Availability.ACTIVE
     not_ready_reason: str = ""
     host_load: HostLoad = NO_HOST_LOAD
-    supports_port_ranges: bool = True
-    supports_directories: bool = True
 
     @property
     def spare_memory_bytes(self) -> int:

@@ -24,7 +24,6 @@ class RefusalReason(enum.Enum):
     COLOCATION_GROUP_TOO_LARGE = "no room for all services that share volumes"
     CONSTRAINT = "placement constraint"
     PLATFORM = "platform"
-    OUTDATED_NODE_VERSION = "older release of dray"
     TAINT = "taint"
     PREFERENCE = "placement preference"
     DEVICE = "devices that are not GPUs, or are named by id"

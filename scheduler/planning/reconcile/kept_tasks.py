@@ -86,10 +86,7 @@ def _list_pausing_tasks(context: PlanningContext, plan: ServicePlan) -> Iterator
         is_end = isinstance(action, StopTask | ForgetTask) and action.reason in _PAUSE_REASONS
         for item in _list_slot_tasks(context, action.slot) if is_end else ():
             task = item.task
-            # Without the record, a container would be created again and again.
-            is_created = context.snapshot.services[task.slot.service_key].creates_container
-            can_keep = is_created or context.can_keep_containers(item.node_id)
-            if task.task_id == action.task_id and can_keep:
+            if task.task_id == action.task_id:
                 is_restarting = action.reason is ActionReason.RESTARTED
                 yield KeptTask(
                     *(task.slot, task.task_id, item.node_id, task.service_revision),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from dray.model import ServiceKey, ServiceRecord
-from dray.scheduler.planning.reasons import Reason, RestartUnsupported
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile.actions import Action, ActionReason
 from dray.scheduler.planning.reconcile.dependencies import unmet_dependency_for_restart
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -25,9 +25,8 @@ def plan_restarts(
         planned: Its other actions; their slots restart later.
     """
     stops: list[Action] = []
-    delays: list[Reason] = []
     if not target.restarted_revision:
-        return stops, delays
+        return [], []
     key = ServiceKey(target.project, target.spec.name)
     changing = {action.slot.slot for action in planned}
     for number, (item, *others) in context.assigned_tasks.get(key, {}).items():
@@ -36,13 +35,10 @@ def plan_restarts(
             continue
         if wait := unmet_dependency_for_restart(context, target):
             return [], [wait]
-        is_replaced = target.spec.keeps_containers and not context.can_keep_containers(item.node_id)
-        if is_replaced and not context.has_reported_final_exit(item):
-            delays.append(RestartUnsupported(context.node_name(item.node_id)))
-        elif context.has_current_reports(item.node_id) and context.matches_revision(
+        if context.has_current_reports(item.node_id) and context.matches_revision(
             item, target.revision
         ):
             stops += stop_or_forget_tasks(
                 context, [item], ActionReason.RESTARTED, is_singleton=target.spec.dray.singleton
             )
-    return stops, delays
+    return stops, []

@@ -63,9 +63,7 @@ from dray.views import RolloutState
 
 UNFINISHED_ROLLOUT_STATES: Final = ACTIVE_ROLLOUT_STATES | {RolloutState.PAUSED}
 
-PORT_REPORT_TIMEOUT_S: Final = (
-    30.0  # after a task's start; a node of an older release never measures
-)
+PORT_REPORT_TIMEOUT_S: Final = 30.0  # after a task's start; a node may fail to measure them
 _EPHEMERAL_PORT_MIN: Final = 32_768  # Linux picks ports from here on at random
 
 _REVISIONS_SEARCHED_MAX = 1_000  # revision numbers, back from the one that is replaced
@@ -351,13 +349,11 @@ def gather_canary_inputs(context: PlanningContext, record: ServiceRecord) -> Can
         ),
         0,
     )
-    waits = _outdated_node_message(context)
     return CanaryInputs(
         old,
         new,
         bool(record.spec.dray.ingress),
         step,
-        waits,
         _collect_canary_task_health(context, record),
     )
 
@@ -405,15 +401,6 @@ def _ports_used_by_clients(spec: ServiceSpec, old_ports: set[int]) -> set[int]:
     if declared:
         return old_ports & declared
     return {port for port in old_ports if port < _EPHEMERAL_PORT_MIN}
-
-
-def _outdated_node_message(context: PlanningContext) -> str:
-    """Return a message naming a node that is too old to split traffic; empty if there is none."""
-    for node_id, record in sorted(context.snapshot.nodes.items()):
-        node = context.node_observation(node_id)
-        if node is not None and node.info and not node.info.knows_shares:
-            return f"waits: node {record.name} runs an older release of dray without canary updates"
-    return ""
 
 
 def with_safe_rollback_target(snapshot: Snapshot, rollout: RolloutVerdict) -> RolloutVerdict:

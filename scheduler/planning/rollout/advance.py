@@ -270,7 +270,6 @@ def _advance_canary(
         return replace(verdict, canary=replace(before, step=0))
     if record.skips_comparison:
         canary = replace(canary, error_percent=100.0)
-    awaits = awaits or traffic.blocked_reason
     if awaits and not any(view.has_new_task for view in slots.values()):
         return RolloutStep(
             replace(verdict, message=awaits), verdict.to_revision, canary_slots=frozenset()

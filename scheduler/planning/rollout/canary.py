@@ -128,7 +128,6 @@ class CanaryInputs:
         new_requests: Requests to the new one.
         has_ingress_routes: The service has ingress routes, so there may be requests.
         promoted_step: The step that a user has promoted it past; 0: none.
-        blocked_reason: Why no canary update can begin now; empty: one can.
         task_health: What nodes report about the new tasks.
     """
 
@@ -136,7 +135,6 @@ class CanaryInputs:
     new_requests: RequestCounts = NO_REQUESTS
     has_ingress_routes: bool = False
     promoted_step: int = 0
-    blocked_reason: str = ""
     task_health: CanaryTaskHealth = field(default_factory=CanaryTaskHealth)
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, assert_never
 
-from dray.cluster import older_wording
 from dray.cluster.changed_files import describe_discarded_files
 from dray.cluster.hooks import PRE_STOP_EVENT_REASON
 from dray.cluster.node_messages import TaskLayer
@@ -201,7 +200,7 @@ def _list_hook_failures(round_plan: RoundPlan, step: AssignmentStep) -> Iterator
     slot = step.action.slot
     for task_id in (edit.task_id for edit in step.edits if isinstance(edit, RemoveTaskEdit)):
         report = round_plan.observed.attempts.get(task_id)
-        if report and (report.has_hook_failed or older_wording.has_hook_failed(report.reason)):
+        if report and report.has_hook_failed:
             subject = _slot_display_name(slot)
             message = f"{subject} was stopped although its hook {report.reason}"
             fields = (("service", slot.service), ("task_id", task_id))

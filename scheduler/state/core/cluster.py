@@ -14,7 +14,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.cluster import older_wording
 from dray.cluster.crash_loops import is_looping, required_stable_uptime_s, restart_count
 from dray.cluster.node_messages import PullProgress
 from dray.model import (
@@ -840,7 +839,7 @@ def _slot_number(slot: AssignedTask | SlotKey) -> int:
 def _slot_state_from_report(report: AttemptReport) -> SlotState:
     """Return the state of a slot by the newest attempt of its task."""
     match report.state:
-        case AttemptState.RUNNING if report.is_rebooted or older_wording.is_rebooted(report.reason):
+        case AttemptState.RUNNING if report.is_rebooted:
             return SlotState.STARTING
         case AttemptState.RUNNING:
             is_unhealthy = report.health is Health.UNHEALTHY

@@ -54,7 +54,7 @@ async def a_shop(response=PLUGIN, *, web_replicas=1):
     ("response", "expected"),
     [
         (PLUGIN, f"warning: replacing shop/db.1, shop/web.1 {DISCARDS}"),
-        (TaskLayer(task_id(1)), "outside the mounts: its node runs an older release"),
+        (TaskLayer(task_id(1)), "outside the mounts: its node has not responded"),
         (Unavailable("no stream"), "outside the mounts: no stream"),
         (None, "outside the mounts: its node did not respond within"),
     ],

@@ -12,7 +12,7 @@ from dray.cli.base.exit_status import ExitCode
 from dray.client import Client
 from dray.cluster.node_messages import PullProgress
 from dray.cluster.relay_messages import OpenRelay
-from dray.errors import DrayError, InvalidRequest, NotFound, Unavailable, Unimplemented
+from dray.errors import DrayError, InvalidRequest, NotFound, Unavailable
 from dray.views import ImageFetch
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.support.builders import a_service, a_slot, a_task, node_id
@@ -43,7 +43,6 @@ async def test_a_nodes_pull_progress_and_errors_reach_the_client(asked: int) -> 
         errors: list[DrayError] = [
             NotFound("manifest unknown", context={"image": IMAGE.reference}),
             Unavailable("no such host"),
-            Unimplemented("an old node"),
         ]
         for error in errors:
             relays.scripts[node_id(2)] = [error]

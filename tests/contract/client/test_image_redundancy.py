@@ -10,7 +10,6 @@ from types import SimpleNamespace
 import pytest
 
 from dray.clock import SystemClock
-from dray.convert import WIRE_MINOR
 from dray.errors import NotFound, PermissionDenied
 from dray.model import ConstraintOp, ImagePin, NodeUsage, Placement, PlacementConstraint
 from dray.scheduler.features.images.redundancy import (
@@ -30,7 +29,7 @@ PIN = ImagePin("sha256:" + "1" * 64)
 
 
 class Nodes:
-    """Relays to nodes of which some have the image; node 2 is of an older release."""
+    """Relays to nodes of which some have the image; node 2 refuses every copy."""
 
     def __init__(self, *holders: int) -> None:
         """Give some nodes the image."""
@@ -147,13 +146,10 @@ class Engines:
             ids[request.load_image.reference] = relay.inputs[0].decode()
 
 
-def report(made, image_id="v1", wire_minor=WIRE_MINOR, **used_bytes):
+def report(made, image_id="v1", **used_bytes):
     """Have the task of `web` run an image, and nodes (`n2=`) use so much of 1,000 bytes."""
     task = a_task(1, a_slot(1))
-    nodes = {
-        key: replace(node, info=replace(node.info, wire_minor=wire_minor))
-        for key, node in made.observed.nodes.items()
-    }
+    nodes = dict(made.observed.nodes)
     for name, size_bytes in used_bytes.items():
         node = nodes[key := node_id(int(name[1]))]
         info = replace(node.info, capacity=replace(node.info.capacity, disk_bytes=1_000))
@@ -224,14 +220,13 @@ async def test_the_spare_image_copy_goes_to_a_node_in_another_zone():
         assert engines.list_holders(name) == [1, 2, 5]
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_a_pull_of_an_image_that_no_registry_has_copies_it_from_another_node(is_older):
-    """Tasks of an older release look only for its own name."""
+async def test_a_pull_of_an_image_that_no_registry_has_copies_it_from_another_node():
+    """The copy gets the name of a spare."""
     async with cluster() as made:
         await with_nodes(made, 2)
         record = await run_on_first_node(made, a_service(image="app"))
         engines = Engines({1: {"app": "v1"}}, NotFound("no such repository"))
-        report(made, wire_minor=16 if is_older else WIRE_MINOR)
+        report(made)
         puller = ImagePuller(Nodes.connect(engines, made.first.environment), None)
         assert await puller.fetch_spare(node_id(2), record) == "v1"
-        assert engines.ids[node_id(2)] == {"app" if is_older else record.spare_image_name: "v1"}
+        assert engines.ids[node_id(2)] == {record.spare_image_name: "v1"}

@@ -18,7 +18,6 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import DataEntry, DataInventory, DataWriter, DirectoryClaim, ProjectFile
 from tests.contract.client.commands import run_command
 from tests.contract.client.directory_nodes import COMPOSE, NAME, two_nodes
-from tests.contract.client.running_tasks import set_wire_minor
 from tests.support.builders import node_id
 
 
@@ -179,15 +178,6 @@ async def test_locate_directories_turns_a_nodes_directory_into_a_volume_in_place
             await client.locate_directories("shop", [replace(claim, nodes=("n1",))])
         with pytest.raises(InvalidRequest):
             await client.locate_directories("bank", [claim])
-
-
-async def test_up_with_a_local_directory_fails_while_a_node_runs_an_older_release(tmp_path):
-    """That node would mount an empty one."""
-    async with two_nodes(tmp_path) as (rig, _):
-        set_wire_minor(rig.made, 2, 16)
-        rig.made.lead()
-        status, messages = await rig.up()
-        assert (status != 0, "upgrade n2" in messages) == (True, True)
 
 
 async def test_up_fails_again_while_an_edit_cannot_be_written(tmp_path, monkeypatch):

@@ -22,7 +22,6 @@ from dray.errors import (
     NotLeader,
     PermissionDenied,
     Unavailable,
-    Unimplemented,
 )
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import volume_key
@@ -48,7 +47,6 @@ from dray.views import (
     SlotUsage,
     StorageRemoval,
     StorageRemoved,
-    StreamLogsResponse,
     TaskTarget,
     UsageHistory,
     UsageQuery,
@@ -67,7 +65,7 @@ from tests.contract.client.rig import (
     project_of,
     running,
 )
-from tests.contract.client.running_tasks import WEB, set_wire_minor, two_running
+from tests.contract.client.running_tasks import WEB, two_running
 from tests.support.builders import a_service, a_slot, a_task, node_id, task_id
 
 
@@ -162,27 +160,6 @@ async def test_logs_of_a_revision_include_tasks_kept_from_earlier_revisions() ->
             await texts(client, LogQuery("shop", revision=1))
         with pytest.raises(InvalidRequest, match="cannot search"):
             await texts(client, LogQuery("shop", grep="("))
-
-
-async def test_log_grep_skips_an_older_node_and_fails_on_an_older_leader(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """An older node is named; an older leader is an error."""
-    async with cluster() as made, made.client() as client:
-        relays = await two_running(made, client)
-        relays.scripts = {node_id(1): [lines(1, 10)], node_id(2): [lines(2, 20)]}
-        set_wire_minor(made, 2, 9)
-        made.lead()
-        found, notices = await texts(client, LogQuery("shop", grep="@"))
-        assert found == ["1@10"]
-        assert notices[-1].startswith("lines from node n2 are missing: its version of dray")
-        assert await texts(client, LogQuery("shop", tail=5)) == (["1@10", "2@20"], [])
-        monkeypatch.setattr(
-            "dray.scheduler.features.containers.log_merge.StreamLogsResponse",
-            lambda *args, is_filtered=False, **fields: StreamLogsResponse(*args, **fields),
-        )
-        with pytest.raises(FailedPrecondition, match="cannot search or filter"):
-            await texts(client, LogQuery("shop", grep="@"))
 
 
 async def test_followed_logs_repeat_no_lines_when_a_node_gets_a_task() -> None:
@@ -469,7 +446,7 @@ async def test_removing_a_volume_unpins_it_despite_a_concurrent_pin_write(monkey
 
 
 async def test_usage_history_comes_from_the_named_node() -> None:
-    """One of an older version says that it has none."""
+    """The query and the history pass through another scheduler unchanged."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
         relays = await two_running(made, client)
         used = UsageSeries((5, 7), (1, 2), (0, 9), (0, 1 << 40), (0, 0))
@@ -478,9 +455,6 @@ async def test_usage_history_comes_from_the_named_node() -> None:
         reply = await client.get_usage_history("n2", UsageQuery("shop"))
         assert reply.history == told
         assert relays.opened[-1][1].usage == UsageQuery("shop")
-        relays.scripts[node_id(2)] = [Unimplemented("this node does not know this request")]
-        with pytest.raises(Unimplemented):
-            await client.get_usage_history("n2")
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])

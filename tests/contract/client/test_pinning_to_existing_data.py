@@ -11,7 +11,7 @@ import pytest
 
 from dray.access.identity import IdentityKind
 from dray.client import Write
-from dray.errors import FailedPrecondition, RevisionConflict, Unavailable, Unimplemented
+from dray.errors import FailedPrecondition, RevisionConflict, Unavailable
 from dray.model import Availability, Epoch
 from dray.scheduler.features.volumes import copy_search
 from dray.scheduler.features.volumes.core.inventory.unused_copies import list_unused_copy_symptoms
@@ -253,16 +253,6 @@ async def test_a_silent_node_holds_back_only_a_first_start_that_could_use_it(way
             await rig.deploy(extra="environment: [A=1]")
         rig.respond(2, Unavailable("the node has no stream"))
         assert "n2 could not be checked" in await rig.deploy(extra=extras.get(way, ""))
-
-
-async def test_a_volume_on_a_node_of_an_older_release_is_found_and_pinned():
-    """Such a node knows no inventory."""
-    async with three_nodes() as rig:
-        rig.respond(3, Unimplemented("unknown purpose"))
-        listing = StorageAnswer(volumes=(StoredVolume("shop_data", "local"),))
-        rig.made.first.relays.scripts[node_id(3)] = [listing]
-        assert await rig.deploy() == ""
-        assert rig.pins == {"shop_data": "n3"}
 
 
 async def test_a_second_project_on_the_same_database_directory_is_refused():

@@ -149,18 +149,6 @@ async def test_two_services_on_one_node_get_their_own_contents_of_a_shared_confi
     assert [change.kind for change in reply.services] == [ChangeKind.UNCHANGED, ChangeKind.REPLACED]
 
 
-async def test_a_node_of_an_earlier_release_finds_the_file_of_a_rollback_last():
-    """It knows one content of each config."""
-    async with cluster() as made, made.client() as client:
-        await with_nodes(made, 2)
-        await deploy(made, client, release(b"good"))
-        good = newest(made).files
-        await fail(made, client, release(b"bad"), RolloutState.ROLLING_BACK)
-        await made.assign({1: [a_task(1, a_slot(1)), a_task(2, a_slot(1), revision=2)]})
-        (parts,) = build_assignment_push(made.first.mirror.snapshot, node_id(1)).projects
-        assert parts.contents == (*newest(made).files, *good)
-
-
 @BOTH_KINDS
 @pytest.mark.parametrize("state", [RolloutState.ROLLED_BACK, RolloutState.PAUSED])
 @pytest.mark.parametrize(

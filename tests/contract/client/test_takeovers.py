@@ -36,7 +36,7 @@ from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile import CreateTask, reconcile
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import REBOOT_KEY, takeover_key, volume_key
-from dray.scheduler.store.core.records import SchedulerRecord, VolumePin
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.scheduler.store.interface import Put
@@ -387,16 +387,9 @@ async def test_an_undo_is_refused_where_compose_would_not_get_the_current_data()
             await rig.client.end_takeover("shop", is_undo=True)
 
 
-async def test_an_import_does_not_begin_beside_other_data_or_earlier_releases():
+async def test_an_import_does_not_begin_beside_other_data():
     """Nor during the last one, or during a reboot."""
     async with two_nodes() as rig:
-        observed = rig.made.observed
-        node = observed.nodes[node_id(2)]
-        older = {node_id(2): replace(node, info=replace(node.info, wire_minor=17))}
-        rig.made.lead(observed=replace(observed, nodes={**observed.nodes, **older}))
-        with pytest.raises(FailedPrecondition, match="n2 runs an earlier release"):
-            await rig.start()
-        rig.made.lead()
         await rig.start()
         with pytest.raises(FailedPrecondition, match="has not ended"):
             await rig.start()
@@ -406,9 +399,6 @@ async def test_an_import_does_not_begin_beside_other_data_or_earlier_releases():
         rebooting = replace(removed, reboot=SimpleNamespace(is_running=True))
         with pytest.raises(FailedPrecondition, match="being rebooted"):
             writes.check_importable(rebooting, "shop", a_node(2))
-        managers = {an_id(n): SchedulerRecord(an_id(n), "", f"0.{n}") for n in (1, 2)}
-        with pytest.raises(FailedPrecondition, match="different releases"):
-            writes.check_importable(replace(removed, schedulers=managers), "shop", a_node(2))
 
 
 async def test_an_import_brings_back_the_data_that_has_left_the_cluster_with_its_node():
@@ -480,7 +470,7 @@ async def test_an_outdated_step_does_not_overwrite_an_undo():
 
 
 async def test_the_plan_names_the_files_that_stay_in_composes_containers():
-    """A node that sends no list is of an older release, and has not said "none"."""
+    """A node that sends no list has not said "none"."""
     async with two_nodes() as rig:
         db, web = rig.containers
         setup = replace(web.setup, changed_files=ChangedFiles(("/app/.key",), 1))

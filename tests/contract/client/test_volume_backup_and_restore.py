@@ -20,7 +20,7 @@ from dray.cluster.backup_jobs import (
     StoredSnapshot,
 )
 from dray.cluster.verification import CHECKSUMS_VERIFIED, FAILED_START_KEY
-from dray.errors import DrayError, FailedPrecondition, Unimplemented
+from dray.errors import DrayError, FailedPrecondition
 from dray.model import (
     BackupPolicy,
     ConstraintOp,
@@ -285,21 +285,20 @@ async def test_damage_is_reported_until_a_newer_backup_is_restored():
         assert not await find_problem()
 
 
-@pytest.mark.parametrize("context", [{"missing": "healthcheck"}, {}])
-async def test_a_verification_that_lacks_a_health_check_records_no_problem(context):
-    """Any other failure is recorded."""
+async def test_a_failed_verification_is_recorded():
+    """The volume shows its cause."""
     async with shop() as (_, root, nodes):
 
         async def refuse(job):
             if job.verify:
-                raise FailedPrecondition("not verified", context=context)
+                raise FailedPrecondition("not verified")
 
         await drain(root.back_up_volume("shop", "data"))
         nodes.before = refuse
         with pytest.raises(DrayError, match="not verified"):
             await drain(root.verify_backup("shop", "data"))
         volume = (await root.list_protected_volumes()).volumes[0]
-        assert bool(volume.verifications.problem) != bool(context)
+        assert "not verified" in volume.verifications.problem
 
 
 @pytest.mark.parametrize("depends_on", [(), (Dependency("etcd", required=False),)])
@@ -386,13 +385,13 @@ async def test_a_failure_is_shown_until_a_backup_succeeds():
     async with shop() as (_, root, nodes):
 
         async def refuse(job):
-            raise Unimplemented("unknown request")
+            raise FailedPrecondition("the target is away")
 
         nodes.before = refuse
         for _ in range(2):
-            with pytest.raises(DrayError, match="n2 runs a release of dray without backups"):
+            with pytest.raises(DrayError, match="the target is away"):
                 await drain(root.back_up_volume("shop", "data"))
-        assert "n2 runs" in (await root.list_protected_volumes()).volumes[0].backups.problem
+        assert "is away" in (await root.list_protected_volumes()).volumes[0].backups.problem
         del nodes.before
         await drain(root.back_up_volume("shop", "data"))
         assert not (await root.list_protected_volumes()).volumes[0].backups.problem
@@ -483,7 +482,7 @@ async def test_a_projects_failed_backups_are_one_problem_with_one_command():
     """A target that is away fails them all."""
 
     async def refuse(_job):
-        raise Unimplemented("unknown request")
+        raise FailedPrecondition("the target is away")
 
     async with shop() as (made, root, nodes):
         nodes.before = refuse
@@ -504,7 +503,7 @@ async def test_an_unexpectedly_empty_backup_is_a_problem_until_a_good_one_is_mad
             return [item.problem.message for item in symptoms if item.topic == "backup size"]
 
         async def refuse(job):
-            raise Unimplemented("unknown request")
+            raise FailedPrecondition("the target is away")
 
         nodes.tags = ("size=0", "expected=5")
         await drain(root.back_up_volume("shop", "data"))

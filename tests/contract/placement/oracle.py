@@ -466,10 +466,6 @@ def _fixed_refusals(node: PlacementNode, group: TaskGroup) -> set[RefusalReason]
     for wanted in (set(spec.placement.platforms), {image_platform} - {""}):
         if wanted and not any(_runs(node.platform, *each.split("/")) for each in wanted):
             found.add(RefusalReason.PLATFORM)
-    if spec.task.container.placeholders and not node.supports_placeholders:
-        found.add(RefusalReason.OUTDATED_NODE_VERSION)
-    if spec.dray.singleton and not node.supports_singletons:
-        found.add(RefusalReason.OUTDATED_NODE_VERSION)
     for taint in node.taints:
         tolerated = any(
             each.key == taint.key

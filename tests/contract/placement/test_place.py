@@ -341,20 +341,6 @@ def test_platforms_restrict_the_nodes(
     assert set(placed_by(nodes, a_group(spec, slots=2))[0]) == expected
 
 
-def test_services_with_placeholders_avoid_nodes_of_older_releases() -> None:
-    """They would pass them on as they are."""
-    nodes = [replace(a_placement_node(1), supports_placeholders=False), a_placement_node(2)]
-    spec = a_service(placement=Placement(replicas_per_node_max=1))
-    assert placed_by(nodes, a_group(spec, slots=2))[0] == ["n1", "n2"]
-    container = replace(spec.task.container, placeholders=True)
-    spec = replace(spec, task=replace(spec.task, container=container))
-    names, result = placed_by(nodes, a_group(spec, slots=2))
-    assert names == ["n2"]
-    assert RefusalReason.OUTDATED_NODE_VERSION in {
-        count.reason for count in result.unplaced[0].refusals
-    }
-
-
 def test_taints_pins_and_readiness_exclude_nodes() -> None:
     """Each keeps a node out, with its own reason."""
     nodes = [

@@ -305,20 +305,6 @@ def test_an_old_task_is_not_recreated_if_the_others_can_take_its_traffic() -> No
     assert running(world) == {1: [2]} | {slot: [1] for slot in range(2, 11)}
 
 
-def test_a_node_of_an_older_release_blocks_a_new_canary() -> None:
-    """It could not read of shares. What has begun goes on, and the way back is open."""
-    world = an_update(STEPS)
-    world.too_old = {2}
-    go(world)
-    assert running(world) == {slot: [1] for slot in range(1, 5)}
-    assert "node n2 runs an older release" in verdict(world).message
-    world.too_old = set()
-    go(world)
-    world.too_old = {2}
-    go(world)
-    assert (step(world), running(world)) == ((1, 5), {1: [1, 2], 2: [1], 3: [1], 4: [1]})
-
-
 def test_both_revisions_leave_a_drained_node() -> None:
     """Each moves start-first, as at any other time."""
     world = an_update(STEPS, 1, nodes=2)

@@ -113,7 +113,6 @@ class World:
         mounts: Network file systems by number of the node.
         requests: What proxies have counted, by service and revision.
         promotions: What people have said of updates, by project.
-        too_old: Numbers of nodes with an older release.
         ids: Where ids come from.
         volumes: Names of the volumes that nodes report; None: that node has not reported yet.
         catching_up: Numbers of nodes that have reconnected, and not reported their tasks again.
@@ -139,7 +138,6 @@ class World:
     mounts: dict[int, tuple[NetworkMount, ...]] = field(default_factory=dict)
     requests: dict[ServiceKey, dict[ServiceRevision, RequestCounts]] = field(default_factory=dict)
     promotions: dict[str, tuple[Promotion, ...]] = field(default_factory=dict)
-    too_old: set[int] = field(default_factory=set)
     ids: CountingIds = field(default_factory=CountingIds)
     volumes: dict[int, set[str] | None] = field(default_factory=dict)
     catching_up: set[int] = field(default_factory=set)
@@ -221,8 +219,7 @@ class World:
 
     def _info(self, number: int) -> NodeInfo:
         info, mounts = an_info(number), self.mounts.get(number, ())
-        minor = 6 if number in self.too_old else info.wire_minor
-        return replace(info, capacity=replace(info.capacity, mounts=mounts), wire_minor=minor)
+        return replace(info, capacity=replace(info.capacity, mounts=mounts))
 
     def plan(self) -> Plan:
         """Return a plan for the state as it is, after its safety was checked."""

@@ -114,15 +114,6 @@ async def test_a_direct_transfer_without_progress_fails_and_the_next_one_is_rela
         assert (rig.stored == [DATA], rig.relayed["bytes"]) == (True, len(DATA))
 
 
-async def test_a_transfer_to_a_node_of_an_older_release_goes_through_the_leader(monkeypatch):
-    """It gets no route, which it would not expect."""
-    async with cluster(monkeypatch) as rig:
-        rig.infos[node_id(2)].sends_directly = False
-        await rig.transfers.copy(SOURCE, TARGET, "image")
-        assert (rig.stored == [DATA], rig.path.connections) == (True, 0)
-        assert list_reasons(rig) == ["n2 runs an earlier release of dray"]
-
-
 @pytest.mark.parametrize("is_direct", [True, False])
 async def test_a_source_or_target_error_fails_the_transfer_and_stores_nothing(
     monkeypatch, is_direct
@@ -140,7 +131,8 @@ async def test_a_source_or_target_error_fails_the_transfer_and_stores_nothing(
         """Have the object already."""
 
     async with cluster(monkeypatch) as rig:
-        rig.infos[node_id(1)].sends_directly = is_direct
+        if not is_direct:
+            rig.path.cut_after_bytes = 0
         source, target = (rig.servers[node_id(number)].handlers for number in (1, 2))
         with monkeypatch.context() as patch, pytest.raises(NotFound, match="has gone"):  # noqa: PT012
             patch.setitem(source, "save_image", send_half)
@@ -166,7 +158,8 @@ async def test_splice_carries_data_and_eof_both_ways_directly_or_relayed(monkeyp
             await relay.forward_socket(reader, writer)
 
     async with cluster(monkeypatch) as rig:
-        rig.infos[node_id(1)].sends_directly = is_direct
+        if not is_direct:
+            rig.path.cut_after_bytes = 0
         for relays in rig.servers.values():
             relays.handlers = dict.fromkeys(relays.handlers, forward)
         splicing = asyncio.create_task(rig.transfers.splice(SOURCE, TARGET, "repository"))
@@ -193,7 +186,8 @@ async def test_restic_reaches_a_repository_on_another_node(monkeypatch, tmp_path
         await send(BackupReport(summary=f"{result.status} {result.errors}".strip()))
 
     async with cluster(monkeypatch) as rig:
-        rig.infos[node_id(1)].sends_directly = is_direct
+        if not is_direct:
+            rig.path.cut_after_bytes = 0
         waiting, reports, jobs = {}, [], SimpleNamespace(execute=execute)
         node = SimpleNamespace(agent=SimpleNamespace(data_directory=tmp_path))
         for relays in rig.servers.values():

@@ -17,7 +17,7 @@ import pytest
 
 from dray.cli.workflows.storage import local_backups
 from dray.daemon.log import get_logger
-from dray.errors import DrayError, FailedPrecondition, Unavailable, UsageError
+from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable, UsageError
 from dray.model import VolumeSpec
 from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes import staging
@@ -374,5 +374,5 @@ def test_an_older_nodes_volume_can_be_backed_up_but_not_compared(
     cluster.copy_from_task = copy_from_task
     assert "only through Docker" in _backup(cluster, tmp_path / "backup")
     assert local_backups.verify_backup_file(tmp_path / "backup").has_checksum
-    with pytest.raises(FailedPrecondition, match="earlier release"):
+    with pytest.raises(PeerMisbehaved, match="manifest"):
         asyncio.run(compare_copies(cluster, ("n1", FIRST), ("n2", SECOND)))

@@ -145,7 +145,6 @@ async def cluster(monkeypatch):
             rig.path = Path(transport)
             infos[node] = SimpleNamespace(
                 name=f"n{number}",
-                sends_directly=True,
                 advertise_address="127.0.0.1",
                 gossip_port=await stack.enter_async_context(rig.path.listen()),
             )

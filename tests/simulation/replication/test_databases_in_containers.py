@@ -9,10 +9,9 @@ import pytest
 
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.errors import DrayError
-from tests.simulation.replication import leader, node_storage_commands
+from tests.simulation.replication import node_storage_commands
 from tests.simulation.replication.operation_scenarios import AppliedWorld
 from tests.simulation.replication.world import run_story
-from tests.support.builders import an_info
 
 DATABASES = (LayerDatabase("/app/app.db", "SQLite", is_file=True),)
 
@@ -28,11 +27,7 @@ def finding(request, monkeypatch):
             [TaskLayer(query.task_id, **fields)] if query else serve_storage(node, relay, archive)
         )
 
-    def build_info(number, life):
-        return replace(an_info(number, life=life), inspects_layers=True)
-
     monkeypatch.setattr(node_storage_commands, "serve", serve)
-    monkeypatch.setattr(leader, "an_info", build_info)
     return fields
 
 

@@ -53,7 +53,6 @@ def test_replicas_backups_and_a_stuck_revert_survive_the_upgrade(
             cluster.start_scheduler(first)
             cluster.wait_ready(2)
             _check_replication(cluster, "old-source")
-            assert "host2 runs an earlier release" in cluster.dray("status")
             [old_backup] = cluster.json("volume", "list-backups", "bank/data")
             cluster.dray("volume", "backup", "bank/data")
             _check_image_copy(cluster, tmp_path / "built")

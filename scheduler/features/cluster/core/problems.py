@@ -9,7 +9,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.cluster import older_wording
 from dray.cluster.node_messages import DamagedObject
 from dray.cluster.problem_kinds import ProblemKind
 from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
@@ -183,11 +182,11 @@ def _list_fault_symptoms(
             problem, activity = _describe_fault(name, fault), f"node {name} is overloaded"
             problem = replace(problem, cause="it is short of CPU time")
             yield Symptom(OVERLOAD_TOPIC, OVERLOAD_GRACE_S, problem, activity=activity)
-        elif services := _find_unpublished_services(fault, observation):
+        elif fault.unpublished and fault.is_only_unpublished:
             action = suggest("dray up", f"after changing the port; or free it on {name}")
             headline = f"node {name} cannot publish a port"
             problem = replace(_describe_fault(name, fault), headline=headline, actions=(action,))
-            topic = fault.kind.name.lower()
+            topic, services = fault.kind.name.lower(), frozenset(fault.unpublished)
             yield Symptom(topic, FAULT_GRACE_S, problem, is_effect=True, unpublished=services)
         elif fault.kind is not FaultKind.LIVE_RESTORE_OFF:  # a setting, which may be intended
             absent = (name,) if fault.kind is FaultKind.DOCKER_AWAY else ()
@@ -200,23 +199,6 @@ def _list_fault_symptoms(
     if node.usage and size_bytes and node.usage.disk_bytes >= DISK_USED_FRACTION_MAX * size_bytes:
         message = f"Docker's disk is {100 * node.usage.disk_bytes // size_bytes} % full"
         yield Symptom("disk", FAULT_GRACE_S, _describe_full_disk(name, message))
-
-
-def _find_unpublished_services(fault: Fault, observation: NodeObservation | None) -> frozenset[str]:
-    """Return the services whose refused ports a fault repeats; none if it says anything else."""
-    if fault.unpublished:
-        return frozenset(fault.unpublished if fault.is_only_unpublished else ())
-    if fault.kind is not FaultKind.NETWORK_BROKEN or not (
-        observation and observation.service_ports
-    ):
-        return frozenset()
-    refusals = [
-        (f"{key.project}/{key.service}", refusal.reason)
-        for key, ports in observation.service_ports.items()
-        for refusal in ports.refusals
-    ]
-    is_only_ports = older_wording.is_only_unpublished(fault.message, refusals)
-    return frozenset(service for service, _ in refusals if is_only_ports)
 
 
 def _describe_damage(node: str, damaged: DamagedObject) -> Problem:

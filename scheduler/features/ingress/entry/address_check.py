@@ -52,8 +52,7 @@ async def _check_address(
         for node, error in zip(batch, errors, strict=True):
             if error is None or error.code is ErrorCode.NOT_FOUND:
                 continue
-            is_old = error.code is ErrorCode.UNIMPLEMENTED
-            reason = f"on {node.name}, {'dray is too old' if is_old else error.message}"
+            reason = f"on {node.name}, {error.message}"
             if error.code is ErrorCode.ALREADY_EXISTS:
                 raise AlreadyExists(f"{node.name} reports that {error.message}")
         if None in errors:

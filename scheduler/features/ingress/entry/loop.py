@@ -142,6 +142,6 @@ class EntryLoop:
         visited, floating = list_visited_nodes(snapshot), build_floating_configs(snapshot, observed)
         port = snapshot.entry.health_port if snapshot.entry else 0
         for key, node in observed.nodes.items():
-            if node.entry is not None:  # an older release sends no report
+            if node.entry is not None:  # otherwise its daemon is still starting
                 config = EntryConfig(key in entry_ids, key in visited, port, floating.get(key))
                 self._daemon.streams.send_entry_config(key, config)

@@ -9,7 +9,6 @@ from dray.model import ProjectSpec, PublishMode
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.views.text import join_truncated
-from dray.wire_versions import WireMinor
 
 _NAMES_SHOWN_MAX: Final = 5
 
@@ -17,7 +16,7 @@ _NAMES_SHOWN_MAX: Final = 5
 def list_client_address_warnings(
     project: ProjectSpec, nodes: Mapping[NodeId, NodeObservation]
 ) -> list[str]:
-    """Return warnings if a port is published on all nodes, and one of them hides addresses."""
+    """Return a warning if a port is published on all nodes, and one of them hides addresses."""
     is_published = any(
         port.mode is PublishMode.INGRESS and not port.host_ip.startswith("127.")
         for service in project.services
@@ -25,19 +24,16 @@ def list_client_address_warnings(
     )
     if not is_published or len(nodes) < 2:
         return []
-    infos = [node.info for node in nodes.values() if node.info is not None]
-    effect = "so containers may see a private address instead of a client's"
-    warnings = []
-    if older := [info.name for info in infos if 0 < info.wire_minor < WireMinor.RETURN_PATH]:
-        warnings.append(
-            f"node {min(older)} runs an older release, {effect}: run `dray cluster upgrade`"
-        )
-    if lacking := sorted(info.name for info in infos if info.lacks_return_path):
-        warnings.append(
-            f"the kernel of {join_truncated(lacking, _NAMES_SHOWN_MAX)} lacks conntrack zones, "
-            f"{effect}: boot one with CONFIG_NF_CONNTRACK_ZONES, or publish with `mode: host`"
-        )
-    return warnings
+    lacking = sorted(
+        node.info.name for node in nodes.values() if node.info and node.info.lacks_return_path
+    )
+    if not lacking:
+        return []
+    return [
+        f"the kernel of {join_truncated(lacking, _NAMES_SHOWN_MAX)} lacks conntrack zones, so "
+        "containers may see a private address instead of a client's: boot one with "
+        "CONFIG_NF_CONNTRACK_ZONES, or publish with `mode: host`"
+    ]
 
 
 def list_ipv6_client_notes(

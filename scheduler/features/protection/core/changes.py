@@ -8,7 +8,7 @@ from typing import Final
 from dray.compose.project.extensions.schedule import expand_shorthand, schedule_problem
 from dray.compose.schema.xdray_keys import BACKUPS_KEPT_MAX, COPIES_MAX
 from dray.data.replication import LOSS_MAX_S, find_least_loss_s
-from dray.errors import FailedPrecondition, InvalidRequest, ResourceExhausted
+from dray.errors import InvalidRequest, ResourceExhausted
 from dray.model import ONLY_BY_HAND, StoreRevision, VolumeSpec
 from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
@@ -66,12 +66,6 @@ def apply_change(snapshot: Snapshot, change: ProtectionChange) -> Snapshot:
         raise ResourceExhausted(
             f"at most {PROJECTS_MAX:,} projects can have defaults of their own",
             hint="set those of the cluster instead",
-        )
-    versions = sorted({scheduler.version for scheduler in snapshot.schedulers.values()})
-    if by_project and len(versions) > 1:  # an older leader would convert the volumes back
-        raise FailedPrecondition(
-            f"the managers run different releases: {', '.join(versions)}",
-            hint="finish `dray cluster upgrade` first",
         )
     defaults = tuple(by_project[project] for project in sorted(by_project))
     damaged = {key: text for key, text in snapshot.damaged.items() if key != PROTECTION_KEY}

@@ -10,7 +10,6 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.anonymous_volumes import AnonymousVolumeKey
-from dray.cluster.changed_files import OLDER_NODE
 from dray.cluster.docker_sockets import reaches_docker
 from dray.images import imported_reference, is_reference, names_registry, sent_reference
 from dray.model import (
@@ -263,8 +262,10 @@ class _Planner:
     def _keep(self, container: ComposeContainer, service: ServiceSpec | None) -> None:
         self._check_unmounted_databases(container, service)
         if service is not None and service.mode.kind not in JOB_KINDS:
-            files = _get_setup(container).changed_files
-            self._plan.changed_files[container.name] = files or OLDER_NODE
+            unknown = ChangedFiles(problem="its node has not listed them")
+            self._plan.changed_files[container.name] = (
+                _get_setup(container).changed_files or unknown
+            )
         stored = replace(container, setup=None, ports=container.ports[:_STORED_PORTS_MAX])
         if service is not None:
             grace_s = service.task.container.stop_grace_s

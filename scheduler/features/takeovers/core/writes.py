@@ -36,11 +36,6 @@ def check_importable(snapshot: Snapshot, project: str, node: NodeRecord) -> tupl
             f"the cluster has a project {project} already",
             hint=f"`dray down -p {project}` removes it, and keeps its data",
         )
-    if len({scheduler.version for scheduler in snapshot.schedulers.values()}) > 1:
-        # An earlier release would start the tasks beside Compose's containers.
-        raise FailedPrecondition(
-            "the managers run different releases of dray", hint="finish the upgrade first"
-        )
     for pin in _list_pins(snapshot, project):
         if pin.node_id != node.node_id and pin.node_id in snapshot.nodes:
             raise FailedPrecondition(

@@ -20,8 +20,7 @@ class NodeFacts:
         version: The version of its daemon; empty: unknown.
         architecture: Empty: unknown.
         address: Its advertised address; empty: unknown.
-        is_too_old: It is connected, and its daemon cannot upgrade itself.
-        report: None: it is not connected, or is too old.
+        report: None: it is not connected, or has not reported yet.
     """
 
     node_id: NodeId
@@ -32,14 +31,13 @@ class NodeFacts:
     version: str = ""
     architecture: str = ""
     address: str = ""
-    is_too_old: bool = False
     report: UpgradeReport | None = None
 
     def judge(self, upgrade: Upgrade | None) -> NodeUpgradeState:
         """Return how far the node is in an upgrade."""
         report = self.report
         if report is None:
-            return NodeUpgradeState.TOO_OLD if self.is_too_old else NodeUpgradeState.ABSENT
+            return NodeUpgradeState.ABSENT
         if report.is_running:
             return NodeUpgradeState.WORKING
         if upgrade is None:

@@ -75,7 +75,8 @@ def start_upgrade(last: Upgrade | None, request: UpgradeRequest, facts: ClusterF
                 hint="`dray cluster upgrade` shows how far it is; "
                 "`dray cluster upgrade --rollback` undoes it",
             )
-    _check_nodes(request, facts)
+    if not request.is_rollback:
+        _check_nodes(request, facts)
     previous, previous_bundles = (
         ("", ()) if request.is_rollback else _find_previous(last, request, facts)
     )
@@ -140,14 +141,6 @@ def _check_same_build(last: Upgrade, request: UpgradeRequest, facts: ClusterFact
 
 
 def _check_nodes(request: UpgradeRequest, facts: ClusterFacts) -> None:
-    if too_old := [node.name for node in facts.nodes if node.is_too_old]:
-        raise FailedPrecondition(
-            f"these nodes are too old to upgrade themselves: {format_names(too_old)}",
-            hint=f"add --ssh, or unpack the bundle on each and run `{request.version}/bin/dray "
-            "install --activate` as root",
-        )
-    if request.is_rollback:
-        return
     covered = {"", *(bundle.architecture for bundle in request.bundles)}
     if others := [node for node in facts.nodes if node.architecture not in covered]:
         raise FailedPrecondition(

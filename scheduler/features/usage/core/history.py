@@ -83,7 +83,6 @@ def _collect_samples(snapshot: Snapshot, observed: ObservedState) -> dict[Servic
         node = observed.nodes.get(node_id)
         if not (node and node.info and node.usage and node.condition is NodeCondition.READY):
             continue
-        # An older node does not tell the page cache apart, and reports a total of 0.
         total_bytes, cpu_max = node.usage.memory_total_bytes, 2 * node.info.capacity.cpu_millis
         kills = {kill.task_id: kill for kill in node.usage.memory_kills}
         for task in assignment.tasks:

@@ -171,9 +171,7 @@ class BackupOperations:
             try:
                 result = await self._run_verification(volume, target, selection, on_progress)
             except DrayError as error:
-                # An earlier release needs a health check, which says nothing about the backup.
-                is_unchecked = error.context.get("missing") == "healthcheck"
-                if is_newest and not (is_unchecked and volume.policy.verify in ("", ONLY_BY_HAND)):
+                if is_newest:
                     await self.results.record_verification(volume, target.spec.url, error)
                 raise
             if is_newest:

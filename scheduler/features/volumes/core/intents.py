@@ -22,7 +22,6 @@ from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.wire_versions import WireMinor
 
 
 def choose_destination(
@@ -174,11 +173,6 @@ def explain_premature_conversion(view: ReplicationView, group: VolumeGroup) -> s
         is_inactive = record is not None and record.availability is not Availability.ACTIVE
         advice = f"; run `{command}` first" if is_inactive else ""
         return f"it waits, since its services could not start again: {reason}{advice}"
-    if any(volume.pin.anonymous_key and not volume.state.is_pooled for volume in group.volumes):
-        for node_id, node in view.observed.nodes.items():
-            is_older = node.info is not None and node.info.wire_minor < WireMinor.ANONYMOUS_LEASES
-            if is_older and not view.is_lost(node_id):
-                return f"it is anonymous, and waits for the upgrade of {view.name_of(node_id)}"
     if not is_conversion_by_default(group) or all(v.state.is_pooled for v in group.volumes):
         return ""
     if gap := view.explain_gap(group.node_id, Use.REPLICATION):

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from dray.api.v1 import cluster_pb2
-from dray.cluster.changed_files import OLDER_NODE, PREVIEW_TIMEOUT_S
+from dray.cluster.changed_files import PREVIEW_TIMEOUT_S
 from dray.cluster.ingress import PROXY
 from dray.cluster.node_messages import TaskLayer
 from dray.cluster.relay_messages import LayerQuery, OpenRelay
-from dray.errors import DrayError, InvalidRequest, ResourceExhausted, Unimplemented
+from dray.errors import DrayError, InvalidRequest, ResourceExhausted
 from dray.model import JOB_KINDS, NodeCondition, ServiceKey, SlotKey
 from dray.names import ID_BYTES, NodeId, TaskId, id_text
 from dray.scheduler.access.core.permissions import Right
@@ -115,15 +115,13 @@ class ChangedFileHandlers(Handlers):
                 self._environment.relays.open(replica.node_id, request) as relay,
             ):
                 layers = [item async for item in relay.output() if isinstance(item, TaskLayer)]
-        except Unimplemented:
-            return OLDER_NODE
         except DrayError as error:
             return ChangedFiles(problem=error.message)
         except TimeoutError:
             return ChangedFiles(problem=f"its node did not respond within {PREVIEW_TIMEOUT_S:g} s")
-        if not layers:
+        if not layers or layers[0].changed_files is None:
             return ChangedFiles(problem="its node has not responded")
-        return layers[0].changed_files or OLDER_NODE
+        return layers[0].changed_files
 
 
 def _list_stopped(

@@ -12,7 +12,7 @@ from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, node_pb2
 from dray.cluster.relay_messages import OpenRelay
 from dray.convert import from_proto, to_proto
-from dray.errors import DrayError, ErrorCode, InvalidRequest
+from dray.errors import DrayError, InvalidRequest
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import Right, may_change
 from dray.scheduler.access.core.policy.enforcement import find_tenant
@@ -27,9 +27,6 @@ from dray.scheduler.features.volumes.core.inventory.relocations import list_relo
 from dray.scheduler.features.volumes.core.inventory.search import DataSearch, plan_search
 from dray.scheduler.features.volumes.core.inventory.unchecked_nodes import (
     NAMES_MAX,
-    OLD_LEADER,
-    OLD_NODE,
-    SEARCH_LIMITS,
     TOO_MANY_NAMES,
 )
 from dray.scheduler.state.core.lookup import find_node
@@ -38,12 +35,9 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import TXN_KEYS_MAX, Put
 from dray.views import (
-    DataEntry,
     DataInventory,
     DataQuery,
     InspectDataResponse,
-    StorageAnswer,
-    StorageQuery,
     User,
 )
 
@@ -137,9 +131,7 @@ class InventoryHandlers(Handlers):
                 message = await self._app.peers.call_leader("InspectData", call, _CALL_TIMEOUT_S)
                 inventories = from_proto(message, InspectDataResponse).inventories
         except DrayError as error:
-            is_old = error.code is ErrorCode.UNIMPLEMENTED
-            problem = OLD_LEADER if is_old else error.message
-            return [DataInventory(node=node, problem=problem) for node in nodes]
+            return [DataInventory(node=node, problem=error.message) for node in nodes]
         if tenant is not None:
             return [_restrict_to_tenant(inventory, tenant) for inventory in inventories]
         return [replace(item, problem=item.problem or excess) for item in inventories]
@@ -162,26 +154,9 @@ class InventoryHandlers(Handlers):
         return tuple(await asyncio.gather(*(ask(r.node_id, r.name) for r in records)))
 
     async def _ask_node(self, node_id: NodeId, query: DataQuery) -> DataInventory | None:
-        try:
-            responses = await self._relay(node_id, OpenRelay(inspect_data=query))
-            return next((item for item in responses if isinstance(item, DataInventory)), None)
-        except DrayError as error:
-            if error.code is not ErrorCode.UNIMPLEMENTED:
-                raise
-        # An earlier release only lists its volumes.
-        entries = tuple(
-            DataEntry(v.name, has_content=True, is_remote=v.driver != "local", project=v.project)
-            for listing in await self._relay(node_id, OpenRelay(storage=StorageQuery()))
-            if isinstance(listing, StorageAnswer)
-            for v in listing.volumes
-            if v.name in query.names
-        )
-        has_paths = any(name.startswith("/") for name in query.names)
-        return DataInventory(entries, problem=OLD_NODE if has_paths else "")
-
-    async def _relay(self, node_id: NodeId, request: OpenRelay) -> list[object]:
-        async with self._environment.relays.open(node_id, request) as relay:
-            return [message async for message in relay.output()]
+        async with self._environment.relays.open(node_id, OpenRelay(inspect_data=query)) as relay:
+            responses = [message async for message in relay.output()]
+        return next((item for item in responses if isinstance(item, DataInventory)), None)
 
 
 def _restrict_to_tenant(inventory: DataInventory, tenant: User) -> DataInventory:
@@ -190,9 +165,7 @@ def _restrict_to_tenant(inventory: DataInventory, tenant: User) -> DataInventory
         for entry in inventory.entries
         if entry.project and may_change(tenant, entry.project)
     )
-    is_public = not inventory.problem or inventory.problem in SEARCH_LIMITS
-    problem = inventory.problem if is_public else "no response"
-    return replace(inventory, entries=entries, problem=problem)
+    return replace(inventory, entries=entries, problem="no response" if inventory.problem else "")
 
 
 def _add_found_pins(snapshot: Snapshot, draft: Draft, pins: Sequence[VolumePin]) -> Draft:

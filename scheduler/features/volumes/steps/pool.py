@@ -36,7 +36,6 @@ from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.events import EventDraft
 from dray.views import TransferProgress
-from dray.wire_versions import WireMinor
 
 _COPY_POLL_INTERVAL_S: Final = 0.5
 _RECHECK_AFTER_S: Final = 10.0  # of copying, after which the checks before it are repeated
@@ -87,13 +86,12 @@ async def prepare_conversion(attempt: Attempt) -> None:
 async def _copy_ahead(attempt: Attempt, volumes: Sequence[GroupVolume]) -> bool:
     """Wait until all copies of the project have caught up; return whether that took long."""
     term, node_id, project = attempt.term, attempt.pins[0].node_id, attempt.pins[0].project
-    node, began_s = term.view().observed.nodes.get(node_id), term.clock.monotonic_s()
-    is_able = node and node.info and node.info.wire_minor >= WireMinor.LIVE_COPY
+    began_s = term.clock.monotonic_s()
     command = ReplicaCommand(ReplicaAction.COPY_INTO_POOL, tuple(v.for_node for v in volumes))
     ready_s = began_s
     while True:
         progress = CopyProgress(is_caught_up=True)
-        if volumes and is_able:
+        if volumes:
             progress = (await term.execute(node_id, command, None)).copy_progress or progress
         if progress.is_caught_up:
             term.caught_up_moves.add(attempt.operation.operation_id)

@@ -67,12 +67,6 @@ async def check_target(attempt: Attempt) -> None:
         raise FailedPrecondition(
             obstacle, hint="nothing was stopped; correct that, or choose another node"
         )
-    # An earlier release would empty a volume before it has received the archive.
-    target = _locate(attempt, attempt.node_id)
-    manifest = _read_manifest(term.environment.relays, attempt.node_id, target)
-    with contextlib.suppress(NotFound):
-        async with contextlib.aclosing(manifest):
-            await anext(manifest, None)
     await require_no_layer_database(attempt)
     await attempt.finish()
 
@@ -238,19 +232,11 @@ async def _read_manifest(
     relays: RelayBroker, node_id: NodeId, volume: VolumeTarget
 ) -> AsyncGenerator[FileEntry]:
     options = CopyOptions(TaskTarget(), CONTENT_PATH, volume=volume, is_manifest=True)
-    unsupported = FailedPrecondition(
-        f"{volume.node} runs an earlier release of dray, which cannot verify a copy of a volume",
-        hint=f"upgrade {volume.node} first",
-    )
     async with relays.open(node_id, OpenRelay(copy_from=options)) as relay:
         lines = _split_lines(relay.output())
         async with contextlib.aclosing(lines):
-            try:
-                header = await anext(lines, b"")
-            except NotFound, PeerMisbehaved:  # a node that knows manifests begins with the header
-                raise unsupported from None
-            if header + b"\n" != MANIFEST_HEADER:
-                raise unsupported
+            if await anext(lines, b"") + b"\n" != MANIFEST_HEADER:
+                raise PeerMisbehaved("the node sent no manifest")
             async for line in lines:
                 yield FileEntry.decode(line)
 

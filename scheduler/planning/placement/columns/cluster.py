@@ -376,11 +376,6 @@ def _attribute_fingerprint(node: PlacementNode) -> tuple[object, ...]:
         node.is_manager,
         node.address,
         node.engine_labels,
-        node.supports_placeholders,
-        node.supports_singletons,
-        node.supports_attach,
-        node.supports_port_ranges,
-        node.supports_directories,
         node.availability,
     )
 

@@ -68,21 +68,6 @@ def _compute_condition_masks(
         )
         for wanted in required_platforms(spec)
     ]
-    if spec.task.container.placeholders:
-        known = attributes.cached_node_mask("placeholders", lambda node: node.supports_placeholders)
-        masks.append((RefusalReason.OUTDATED_NODE_VERSION, known))
-    if spec.dray.singleton:
-        guarding = attributes.cached_node_mask("singletons", lambda node: node.supports_singletons)
-        masks.append((RefusalReason.OUTDATED_NODE_VERSION, guarding))
-    if spec.dray.run is not None and spec.dray.run.is_attached:
-        attaching = attributes.cached_node_mask("attach", lambda node: node.supports_attach)
-        masks.append((RefusalReason.OUTDATED_NODE_VERSION, attaching))
-    if any(port.target_end for port in spec.ports):
-        publishing = attributes.cached_node_mask("ranges", lambda node: node.supports_port_ranges)
-        masks.append((RefusalReason.OUTDATED_NODE_VERSION, publishing))
-    if any(mount.is_shipped for mount in spec.task.container.mounts):
-        filling = attributes.cached_node_mask("directories", lambda node: node.supports_directories)
-        masks.append((RefusalReason.OUTDATED_NODE_VERSION, filling))
     if not attributes.cached_node_mask("untainted", lambda node: not node.taints).all():
         tolerations = spec.dray.tolerations
         tolerated = attributes.cached_node_mask(

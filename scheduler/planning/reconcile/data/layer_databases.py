@@ -31,7 +31,6 @@ from dray.scheduler.planning.reconcile.node_checks import LayerNeed
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import DatabasePin
 from dray.views import DatabaseLoss
-from dray.wire_versions import WireMinor
 
 _VOLUNTARY_MOVES: Final = frozenset(
     {ActionReason.NODE_DRAINED, ActionReason.NODE_ISOLATED, ActionReason.REBALANCED}
@@ -82,10 +81,9 @@ def list_database_losses(
             old, record = before.services[key].spec, after.services.get(key)
             is_replaced = record is None or not record.spec.keeps_tasks_of(old)
             replicas = record.spec.mode.replicas if record else 0
-            is_new_release = not node.info or node.info.wire_minor >= WireMinor.KEPT_CONTAINERS
-            if record and record.spec.keeps_containers and is_new_release:
+            if record and record.spec.keeps_containers:
                 replicas = replicas or record.stopped_replicas
-            elif record and not record.spec.keeps_containers:
+            elif record:
                 is_replaced |= record.awaits_restart(task.service_revision)
             if not is_replaced and replicas >= min(task.slot.slot, old.mode.replicas):
                 continue
@@ -112,7 +110,7 @@ def list_container_pins(context: PlanningContext, key: ServiceKey) -> Iterator[D
         return
     for node_id, task in _list_containers(context, key):
         layer = find_reported_layer(context, node_id, task)
-        if layer and layer.databases and context.can_keep_containers(node_id):
+        if layer and layer.databases:
             yield DatabasePin(task.slot, node_id, layer.databases[0].path, task.task_id)
 
 
@@ -180,11 +178,9 @@ def confirm_no_database(
     Args:
         waiting: The service to plan again when the node responds.
     """
-    node, checks = context.node_observation(node_id), context.observed.node_checks
-    is_older_release = bool(node and node.info and not node.info.inspects_layers)
-    if is_older_release or not _may_hold_data(context, task):
+    if not _may_hold_data(context, task):
         return None
-    layer = find_reported_layer(context, node_id, task)
+    layer, checks = find_reported_layer(context, node_id, task), context.observed.node_checks
     if checks is not None:  # a preview asks no node
         need = LayerNeed(waiting, task.service_revision, node_id, task.task_id)
         context.node_needs.add(need)

@@ -44,7 +44,6 @@ from dray.scheduler.store.core.kept_records import KeptTask
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.records import JobVerdict, MovesRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.wire_versions import WireMinor
 
 SINGLETON_FAILOVER_WAIT_S = (
     GRANT_S + 2.0
@@ -221,12 +220,6 @@ class PlanningContext:
             and not (node.is_catching_up or node.engine_unresponsive_since_unix_s)
         )
 
-    def can_keep_containers(self, node_id: NodeId) -> bool:
-        """Return whether a node keeps stopped containers; one that is unknown is taken to."""
-        node = self.node_observation(node_id)
-        info = node.info if node is not None else None
-        return info is None or info.wire_minor >= WireMinor.KEPT_CONTAINERS
-
     def is_schedulable(self, node_id: NodeId) -> bool:
         """Return whether a node may get new tasks."""
         return is_node_schedulable(self.snapshot, self.observed, node_id)
@@ -290,16 +283,9 @@ class PlanningContext:
         return self.has_passed_else_wake_at(since_unix_s + SINGLETON_FAILOVER_WAIT_S)
 
     def has_singleton_lease_expired(self, node_id: NodeId) -> bool:
-        """Return whether a node has been unreachable for so long that its singletons have stopped.
-
-        A node of an older release never stops them, even during its upgrade, so it must also be
-        down.
-        """
+        """Return whether a node has been unreachable for so long that its singletons stopped."""
         node = self.node_observation(node_id)
-        if node is None or not node.has_singleton_lease_expired:
-            return False
-        has_guard = node.info is None or node.info.guards_singletons
-        return has_guard or node.condition is NodeCondition.DOWN
+        return node is not None and node.has_singleton_lease_expired
 
     def has_exited_or_is_lost(self, item: AssignedTask, *, is_singleton: bool = False) -> bool:
         """Return whether a task is lost, or its end was reported and its node will not restart it.

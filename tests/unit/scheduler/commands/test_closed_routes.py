@@ -12,7 +12,6 @@ from dray.convert import from_proto, to_proto
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ForwardAuth, IngressRoute, IngressScheme, NetworkSpec, PublishedPort
 from dray.scheduler.commands.core.releases import revert_project
-from dray.scheduler.features.upgrades.core.stranded import check_nothing_is_stranded
 from dray.scheduler.state.core.closed_routes import (
     list_lost_auth_warnings,
     list_route_warnings,
@@ -49,17 +48,6 @@ def test_an_earlier_release_reads_a_closed_dashboard_as_disabled():
     record = WebRecord(HOST, allow=OFFICE)
     assert not records_pb2.WebRecord.FromString(encode(record)).host
     assert decode_as(Item("web", encode(record), 1, 1), WebRecord) == record
-
-
-def test_a_rollback_of_dray_is_refused_while_something_is_closed():
-    """The refusal names the route and the dashboard."""
-    cluster = Cluster()
-    cluster.up("root", "shop", ADMIN)
-    snapshot = replace(cluster.snapshot, web=WebRecord("dray.test", allow=OFFICE))
-    with pytest.raises(FailedPrecondition, match=f"{ADMIN.url}.*dashboard"):
-        check_nothing_is_stranded(
-            snapshot, "0.1.0.dev0+20270104203454.gdf158fcf", has_entry_command=False
-        )
 
 
 @pytest.mark.parametrize(

@@ -2,13 +2,13 @@
 
 import pytest
 
-from dray.errors import AlreadyExists, Unimplemented
+from dray.errors import AlreadyExists, Unavailable
 from dray.model import PublishedPort, PublishMode
 from dray.scheduler.nodes.starts import find_port_conflict
 from tests.contract.client.rig import FakeRelays
 from tests.support.builders import a_node, a_record, a_service, a_snapshot, a_task, node_id
 
-BUSY, OLD = [AlreadyExists("port 81/tcp is used by another program")], [Unimplemented("old")]
+BUSY, LOST = [AlreadyExists("port 81/tcp is used by another program")], [Unavailable("lost")]
 
 
 @pytest.mark.parametrize(
@@ -16,12 +16,12 @@ BUSY, OLD = [AlreadyExists("port 81/tcp is used by another program")], [Unimplem
     [
         (PublishedPort(80, 81), BUSY, BUSY, True),
         (PublishedPort(80, 81), BUSY, [], False),
-        (PublishedPort(80, 81), OLD, BUSY, False),
+        (PublishedPort(80, 81), LOST, BUSY, False),
         (PublishedPort(80, 81, mode=PublishMode.HOST), BUSY, [], True),
         (PublishedPort(80, 81, takes_over=True), BUSY, BUSY, False),
         (PublishedPort(80, 80), BUSY, BUSY, False),
     ],
-    ids=["everywhere", "on one node", "older node", "host mode", "taken over", "not new"],
+    ids=["everywhere", "on one node", "lost node", "host mode", "taken over", "not new"],
 )
 async def test_a_busy_port_is_a_conflict_unless_another_node_can_publish_it(
     port, own, other, is_conflict

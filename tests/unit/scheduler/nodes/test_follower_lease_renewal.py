@@ -29,7 +29,7 @@ async def create_cluster(clock, *, has_leader=True):
     store, leader = MemoryStore(MemoryData(clock.monotonic_s)), None
     if has_leader:
         written = await store.commit(Txn((), (Put(LEADER_KEY, b""),)))
-        record = SimpleNamespace(checks_deputy_leases=True, sole_lease=0)
+        record = SimpleNamespace(sole_lease=0)
         leader = Leader(record, written.revision, written.revision)
     assignments = {node_id(1): SimpleNamespace(tasks=(TASK,))}
     return store, SimpleNamespace(leader=leader, assignments=assignments)
@@ -84,13 +84,10 @@ async def test_a_follower_renews_a_singleton_lease_while_there_is_no_leader():
     assert await list_deputy_leases(store) == [HELD]
 
 
-@pytest.mark.parametrize(
-    "cause", ["older leader", "new leader", "sole", "now sole", "stopped", "moved", "expired"]
-)
+@pytest.mark.parametrize("cause", ["new leader", "sole", "now sole", "stopped", "moved", "expired"])
 async def test_a_refused_follower_renewal_leaves_no_key(cause):
     """It leaves no key behind."""
     store, snapshot = await create_cluster(ManualClock())
-    snapshot.leader.record.checks_deputy_leases = cause != "older leader"
     snapshot.leader.record.sole_lease = 7 if cause == "sole" else 0
     if cause == "now sole":
         await store.commit(Txn((), (Put(LEADER_KEY, b"on another lease"),)))

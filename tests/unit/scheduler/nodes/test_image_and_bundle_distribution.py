@@ -15,7 +15,7 @@ from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.transfers import BROKEN_PATH_KEY
 from dray.cluster.upgrades import UpgradeOrder, UpgradeStep
 from dray.daemon.log import get_logger
-from dray.errors import InvalidRequest, NotFound, ResourceExhausted, Unavailable, Unimplemented
+from dray.errors import InvalidRequest, NotFound, ResourceExhausted, Unavailable
 from dray.scheduler.features.upgrades.spread import BundleSpread
 from dray.scheduler.nodes.copies import FAILURES_MAX, CopyOrder, create_copier
 from dray.scheduler.nodes.core.copy_tree import FANOUT, SLOW_WINDOW_S
@@ -81,9 +81,7 @@ async def test_copies_form_a_tree_in_each_zone():
     assert sum(zones[source] != zones[target] for source, target in nodes.asked) == 1
 
 
-@pytest.mark.parametrize(
-    "script", [[NotFound("no")], [Unimplemented("old")], [b"one", Unavailable("lost")]]
-)
+@pytest.mark.parametrize("script", [[NotFound("no")], [b"one", Unavailable("lost")]])
 async def test_a_failed_source_is_replaced_and_then_avoided(script):
     """The target never gets parts of two archives."""
     nodes = Nodes({"n1": script, "n2": DATA})
@@ -178,9 +176,9 @@ async def test_an_image_requested_by_id_is_not_copied_from_a_name_match():
 
 
 async def test_a_node_gets_its_staging_order_after_its_copy_completes():
-    """The leader sends few; an older node gets its order without a copy."""
+    """The leader sends few; a node that refuses its copy gets its order all the same."""
     order, reads = UpgradeOrder("1", UpgradeStep.STAGE, "0.2.0", "0" * 64, 6), []
-    nodes = Nodes({}, {"n0": [Unimplemented("old")]})
+    nodes = Nodes({}, {"n0": [ResourceExhausted("full")]})
     store = SimpleNamespace(
         has=lambda _: asyncio.sleep(0, True), read=lambda _: reads.append(1) or stream(b"bundle")
     )

@@ -33,7 +33,6 @@ from dray.scheduler.nodes.core.encryption import (
 from dray.scheduler.store.core.keys import CLUSTER_KEY
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.wire_versions import WireMinor
 from tests.support.builders import a_node as a_record
 from tests.support.builders import a_snapshot, an_id
 
@@ -44,7 +43,7 @@ REQUIRING = NetworkSpec("back", "shop_back", driver_opts=(("encrypted", ""),))
 
 def a_node(state, **problems):
     """Return a node that has tried the step of a state."""
-    return ConnectedNode(WireMinor.ENCRYPTION, EncryptionReport(state.step, **problems))
+    return ConnectedNode(EncryptionReport(state.step, **problems))
 
 
 def advance(state, other="done", waited_s=0.0, networks=()):
@@ -100,7 +99,7 @@ def test_nodes_one_step_apart_accept_each_others_packets(changes):
     ("node", "cause"),
     [
         (None, "not connected"),
-        (ConnectedNode(WireMinor.ENCRYPTION - 1), "upgrade it"),
+        (ConnectedNode(), "not responded"),
         (a_node(PLAIN), "not responded"),
         (a_node(replace(PLAIN, step=1), setup_problem="no wg"), "no wg"),
         (a_node(replace(PLAIN, step=1), test_problem="blocked"), "blocked"),

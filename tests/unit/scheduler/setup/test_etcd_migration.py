@@ -170,11 +170,11 @@ async def test_migration_gives_nodes_the_new_scheduler_and_a_token_for_the_new_c
     assert sum("/tokens/" in key for key in await world.keys(world.new)) == 2
 
 
-async def test_older_schedulers_abort_the_migration_and_leave_the_cluster_intact(monkeypatch):
-    """They tell nobody, so the cluster is not closed."""
+async def test_a_migration_without_a_leader_aborts_and_leaves_the_cluster_intact(monkeypatch):
+    """The nodes are not notified, so the cluster is not closed."""
     monkeypatch.setattr(etcd_migration, "ANNOUNCE_TIMEOUT_S", 3.0)
     world = OldCluster(obeys=False)
-    with pytest.raises(FailedPrecondition, match="upgrade"):
+    with pytest.raises(FailedPrecondition, match="no scheduler leads"):
         await world.move()
     keys = await world.keys(world.old)
     assert CLUSTER_KEY in keys

@@ -176,7 +176,7 @@ class _Sites:
         return None
 
     def _check_ports(self, node: NodeObservation) -> tuple[Serving, str] | None:
-        # An older release does not report its ports.
+        # A node that has just reconnected has not reported its ports yet, and still serves them.
         if node.service_ports is None or self._published <= node.service_ports.keys():
             return None
         return Serving.UNKNOWN, "it has not confirmed the published ports"

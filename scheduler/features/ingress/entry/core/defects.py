@@ -48,7 +48,7 @@ def find_worse_nodes(
     refused = {
         node_id: set(_list_refused_ports(snapshot, node))
         for node_id, node in nodes.items()
-        if node.service_ports is not None  # otherwise it has not reported, or is too old to
+        if node.service_ports is not None  # otherwise it has not reported yet
     }
     if not refused:
         return {}

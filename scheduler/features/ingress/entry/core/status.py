@@ -60,7 +60,7 @@ def _describe_health_problem(snapshot: Snapshot, node: NodeObservation) -> str:
     if not port or node.condition is not NodeCondition.READY:
         return ""
     if node.entry is None:
-        return "its daemon is still starting, or is too old for one"
+        return "its daemon is still starting"
     if node.entry.health_port != port:
         return node.entry.health_error or f"it has not opened port {port} yet"
     return ""

@@ -12,8 +12,6 @@ from typing import Final
 from dray.cluster.node_messages import LayerDatabase
 from dray.cluster.problem_kinds import ProblemKind
 from dray.model import ServiceKey, has_data
-from dray.names import TaskId
-from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_owned_volumes
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
 from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
@@ -26,9 +24,7 @@ _TOPIC: Final = "database in container"
 _CLOCK_SKEW_MAX_S: Final = 10.0
 
 
-def list_layer_symptoms(
-    snapshot: Snapshot, nodes: NodeObservations, observed: ObservedState | None = None
-) -> Iterator[Symptom]:
+def list_layer_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[Symptom]:
     """Yield a symptom for each service with a database outside its mounts.
 
     If all its containers are younger than that problem, the database that was found first is gone.
@@ -39,11 +35,7 @@ def list_layer_symptoms(
         for task, database in list_layer_databases(snapshot, node_id, node):
             key = task.slot.service_key
             databases[key] = database
-            # An older node reports no creation time, and starts each container only once.
-            created_unix_s = node.layers[task.task_id].created_unix_s
-            starts_unix_s.setdefault(key, []).append(
-                created_unix_s or _find_start_unix_s(observed, task.task_id)
-            )
+            starts_unix_s.setdefault(key, []).append(node.layers[task.task_id].created_unix_s)
     found_unix_s = {
         item.problem.subject: item.problem.since_unix_s
         for item in (snapshot.problem_log.problems if snapshot.problem_log else ())
@@ -65,12 +57,6 @@ def list_layer_symptoms(
             ProblemKind.DATABASE, subject, key.project, key.service, "", message, step
         )
         yield Symptom(_TOPIC, 0.0, replace(problem, headline=headline, cause=message))
-
-
-def _find_start_unix_s(observed: ObservedState | None, task_id: TaskId) -> float:
-    if observed is None or (report := observed.attempts.get(task_id)) is None:
-        return 0.0
-    return observed.wall_clock.with_dates(report).started_unix_s
 
 
 def suggest_volume(snapshot: Snapshot, key: ServiceKey, database: LayerDatabase) -> str:

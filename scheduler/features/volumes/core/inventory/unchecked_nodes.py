@@ -14,11 +14,8 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import DataInventory
 
 NAMES_MAX: Final = 1_000
-OLD_LEADER: Final = "the leader runs an earlier release"
-OLD_NODE: Final = "an earlier release of dray"
+# No retry changes this problem, so it only causes a warning.
 TOO_MANY_NAMES: Final = f"more than {NAMES_MAX} names"
-# No retry changes these, so they only cause a warning.
-SEARCH_LIMITS: Final = frozenset({OLD_LEADER, OLD_NODE, TOO_MANY_NAMES})
 
 
 def find_reason_to_wait(
@@ -37,7 +34,7 @@ def find_reason_to_wait(
         (inventory.node, inventory.problem)
         for node_id, inventory in inventories.items()
         if node_id in nodes and snapshot.nodes[node_id].availability is Availability.ACTIVE
-        if inventory.problem and inventory.problem not in SEARCH_LIMITS
+        if inventory.problem and inventory.problem != TOO_MANY_NAMES
     ]
     if not silent:
         return None
@@ -60,7 +57,7 @@ def find_unchecked_path(
     inventory = inventories.get(pin.node_id)
     if inventory is None or not pin.host_path or pin.is_removed:
         return None
-    is_unknown = inventory.problem and inventory.problem not in SEARCH_LIMITS
+    is_unknown = inventory.problem and inventory.problem != TOO_MANY_NAMES
     if not is_unknown or snapshot.nodes[pin.node_id].availability is not Availability.ACTIVE:
         return None
     return Unavailable(

@@ -29,17 +29,17 @@ def observe(**changes):
 
 
 @pytest.mark.parametrize(
-    ("port", "wire_minor", "count"),
+    ("port", "lacks_return_path", "count"),
     [
-        (PublishedPort(80, 8080), 17, 1),
-        (PublishedPort(80, 8080), 18, 0),
-        (PublishedPort(80, 8080, mode=PublishMode.HOST), 17, 0),
-        (PublishedPort(80, 8080, host_ip="127.0.0.1"), 17, 0),
+        (PublishedPort(80, 8080), True, 1),
+        (PublishedPort(80, 8080), False, 0),
+        (PublishedPort(80, 8080, mode=PublishMode.HOST), True, 0),
+        (PublishedPort(80, 8080, host_ip="127.0.0.1"), True, 0),
     ],
 )
-def test_only_a_port_that_an_older_node_forwards_gets_a_warning(port, wire_minor, count):
+def test_only_a_port_forwarded_without_a_return_path_gets_a_warning(port, lacks_return_path, count):
     """It names that node."""
-    nodes = observe(wire_minor=wire_minor)
+    nodes = observe(lacks_return_path=lacks_return_path)
     project = ProjectSpec("shop", services=(replace(a_service(), ports=(port,)),))
     assert ["n2" in text for text in list_client_address_warnings(project, nodes)] == [True] * count
 

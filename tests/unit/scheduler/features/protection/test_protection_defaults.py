@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.compose.mounts.imported_files import mark_as_imported
-from dray.errors import FailedPrecondition, InvalidRequest, NotFound
+from dray.errors import InvalidRequest, NotFound
 from dray.model import (
     Availability,
     BackupPolicy,
@@ -31,11 +31,11 @@ from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile.data.protection import explain_no_copies
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.keys import PROTECTION_KEY
-from dray.scheduler.store.core.records import ProjectRecord, SchedulerRecord, VolumePin
+from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.views import BackupTargetSpec, ProtectionChange, ProtectionDefaults, Role, User
-from tests.support.builders import a_slot, a_task, an_id
+from tests.support.builders import a_slot, a_task
 from tests.unit.scheduler.features.volumes.builders import (
     DATA,
     N1,
@@ -266,13 +266,6 @@ def test_invalid_defaults_are_refused(values):
     """The API has the limits of the keys in a file."""
     with pytest.raises((InvalidRequest, NotFound)):
         protect(plain(), **values)
-
-
-def test_setting_defaults_is_refused_while_schedulers_run_different_releases():
-    """An older leader would not know them."""
-    schedulers = {an_id(n): SchedulerRecord(an_id(n), "a:1", f"1.{n}") for n in (1, 2)}
-    with pytest.raises(FailedPrecondition, match="different releases"):
-        protect(with_store(plain(), schedulers=schedulers), **ALL)
 
 
 def test_a_revert_restores_an_opt_out_of_backups():

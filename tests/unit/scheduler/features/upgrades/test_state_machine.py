@@ -195,7 +195,6 @@ def test_a_running_upgrade_allows_only_a_repeat_or_a_rollback():
         (lambda model: model.etcd.update(m3=replace(model.etcd["m3"], is_healthy=False)), "m3"),
         (lambda model: model.add("m1", "0.3.0"), "is older than 0.3.0"),
         (lambda model: set_fields(model, architecture="arm64"), "architecture of w01"),
-        (lambda model: set_fields(model, is_too_old=True, report=None), "too old.*w01"),
     ],
 )
 def test_an_upgrade_is_refused_if_a_manager_is_absent_unhealthy_or_newer(change, message):

@@ -64,7 +64,6 @@ def test_a_nodes_upgrade_state_ignores_reports_about_an_earlier_upgrade():
         assert build_node("w1", state).judge(STAGING).name.lower() == state
     for upgrade in (None, replace(STAGING, upgrade_id="later")):
         assert build_node("w1", "failed").judge(upgrade) is NodeUpgradeState.PENDING
-    assert build_node("w1", "absent", is_too_old=True).judge(STAGING) is NodeUpgradeState.TOO_OLD
     assert NodeFacts("w1", "w1").judge(STAGING) is NodeUpgradeState.ABSENT
 
 

@@ -38,7 +38,6 @@ from dray.scheduler.planning.placement import (
 )
 from tests.support.builders import (
     GIB,
-    a_container,
     a_group,
     a_key,
     a_placement_node,
@@ -144,10 +143,6 @@ def test_refusals_for_taints_ports_limits_and_pins_have_advice(check_text) -> No
         (
             a_placement_node(1, running=(a_share("db", 1, reserving(cpus=4)),)),
             a_service(reservations=reserving(cpus=1)),
-        ),
-        (
-            replace(a_placement_node(1), supports_placeholders=False),
-            a_service(container=replace(a_container(), placeholders=True)),
         ),
     ]
     advices = [refused([node], a_group(spec)).explanation for node, spec in cases]

@@ -14,7 +14,7 @@ from dray.scheduler.features.volumes.core.backups.volumes import (
     find_policy_volume,
     list_policy_volumes,
 )
-from dray.scheduler.features.volumes.core.intents import explain_premature_conversion, may_convert
+from dray.scheduler.features.volumes.core.intents import may_convert
 from dray.scheduler.features.volumes.core.inventory.findings import list_data_symptoms
 from dray.scheduler.features.volumes.core.inventory.layer_findings import suggest_volume
 from dray.scheduler.features.volumes.core.moves import check_move
@@ -32,7 +32,6 @@ from dray.scheduler.planning.reconcile import (
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.planning.replication.groups import list_groups
-from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -333,17 +332,6 @@ def test_a_newly_written_volume_is_planned_at_once():
         dirty.record_committed_round(scope, (), set(), timed=set())
         scopes.append(bool(scope.services))
     assert scopes == [True, False, True]
-
-
-@pytest.mark.parametrize("wire_minor", [17, 18])
-def test_replication_waits_for_the_upgrade_of_all_nodes(wire_minor):
-    """An older node would keep writing after a failover, since no mount names the volume."""
-    cluster = pinned_cluster()
-    cluster.change(protection=ProtectionRecord((ProtectionDefaults(copies=2),)))
-    second = replace(READY, info=replace(an_info(2), wire_minor=wire_minor))
-    view = ReplicationView(cluster.snapshot, ObservedState({N1: WITH_FILES, N2: second}), 1e6)
-    reason = explain_premature_conversion(view, *list_groups(cluster.snapshot))
-    assert ("upgrade of n2" in reason) == (wire_minor == 17)
 
 
 def test_the_advice_on_a_database_in_the_container_does_not_give_up_the_volume():

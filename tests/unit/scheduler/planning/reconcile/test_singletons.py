@@ -85,27 +85,19 @@ def test_a_singleton_on_a_removed_node_moves_only_after_the_failover_wait(
     assert isinstance(move, MoveTask)
 
 
-@pytest.mark.parametrize(
-    ("wire_minor", "condition", "moves"),
-    [
-        (6, NodeCondition.AGENT_DOWN, True),
-        (5, NodeCondition.AGENT_DOWN, False),
-        (5, NodeCondition.DOWN, True),
-    ],
-)
-def test_a_singleton_leaves_an_older_node_only_once_that_node_is_down(
-    wire_minor: int, condition: NodeCondition, moves: bool
-) -> None:
-    """While its daemon is upgraded, its containers run on."""
+@pytest.mark.parametrize("has_expired", [True, False])
+def test_a_singleton_leaves_a_node_without_a_daemon_once_its_lease_has_expired(has_expired):
+    """The node need not be down."""
     record = a_record(a_service(dray=ServiceExtensions(singleton=True)))
     snapshot = a_snapshot([record], {1: [a_task(1)]}, nodes=[a_node(1), a_node(2)])
-    info = replace(an_info(1), wire_minor=wire_minor)
     nodes = {
-        node_id(1): NodeObservation(condition, 0.0, info, has_singleton_lease_expired=True),
+        node_id(1): NodeObservation(
+            NodeCondition.AGENT_DOWN, 0.0, an_info(1), has_singleton_lease_expired=has_expired
+        ),
         node_id(2): NodeObservation(NodeCondition.READY, 0.0, an_info(2)),
     }
     plan = reconcile(snapshot, ObservedState(nodes), NOW_S, CountingIds())
-    assert any(isinstance(each, MoveTask) for each in plan.actions) is moves
+    assert any(isinstance(each, MoveTask) for each in plan.actions) is has_expired
 
 
 def test_a_step_of_the_clock_does_not_end_the_wait_for_a_removed_nodes_singleton() -> None:

@@ -25,7 +25,7 @@ def build_context(snapshot, *, nodes=None, attempts=None, checks=None):
         key: NodeObservation(
             NodeCondition.READY,
             0.0,
-            replace(an_info(number), inspects_layers=True),
+            an_info(number),
             has_reported_all_attempts=True,
         )
         for number, key in enumerate((N1, N2, N3), 1)

@@ -254,15 +254,6 @@ def test_a_restart_in_place_stops_nothing_that_could_not_start_again():
     assert (cluster.restart(), cluster.locate()) == ([], before)
 
 
-def test_an_older_node_is_not_restarted_in_place():
-    """It would replace the container."""
-    cluster = Cluster()
-    [node] = (before := cluster.locate()).values()
-    cluster.infos[node] = replace(cluster.infos[node], wire_minor=18)
-    assert (cluster.restart(), cluster.locate()) == ([], before)
-    assert cluster.notes == [reasons.RestartUnsupported(cluster.snapshot.nodes[node].name)]
-
-
 @pytest.mark.parametrize(
     ("kind", "is_kept"),
     [(Kind.RESTORE, True), (Kind.CONVERT, False), (Kind.MOVE, False), (Kind.TRANSFER, False)],
@@ -299,7 +290,6 @@ def test_a_database_in_a_container_that_does_not_run_holds_it_on_a_drained_node(
     [(task_id, node)] = (before := cluster.locate()).items()
     databases = (LayerDatabase("/app/db.sqlite", "SQLite"),) if has_database else ()
     cluster.layers[task_id] = TaskLayer(task_id, databases)
-    cluster.infos[node] = replace(cluster.infos[node], inspects_layers=True)
     if is_stopped:
         cluster.stop()
     else:

@@ -30,7 +30,6 @@ class Cluster(Leader):
 
     def __init__(self, nodes=2, replicas=1, cpus=3.0, **options):
         super().__init__(nodes, ROOM, ProjectSpec("shop"))
-        self.infos = {key: replace(info, inspects_layers=True) for key, info in self.infos.items()}
         self.checks, self.home, self.changes = {}, node_id(1), {}
         self.ask(asking("web", replicas, cpus, **options))
         self.settle()
@@ -149,15 +148,12 @@ def test_a_service_that_accepts_the_loss_moves_and_is_no_problem(make):
     assert cluster.task not in cluster.tasks()
 
 
-def test_a_new_leader_waits_for_the_node_unless_it_has_an_older_release():
+def test_a_new_leader_waits_for_the_node():
     """A node that has not connected yet is unknown."""
     cluster = drain()
     cluster.changes["info"] = None
     cluster.run()
     assert cluster.is_untouched()
-    cluster.changes["info"] = replace(cluster.infos[cluster.home], inspects_layers=False)
-    cluster.run()
-    assert cluster.task not in cluster.tasks()
 
 
 def test_preemption_takes_another_victim():
