@@ -29,6 +29,7 @@ from dray import __version__
 from dray.addresses import parse_host_port
 from dray.clock import SystemClock
 from dray.cluster import node_messages as m
+from dray.cluster.node_messages import TaskLayer
 from dray.cluster.ports import GOSSIP_PORT
 from dray.daemon.log import LogFormat, LogLevel, configure_logging, get_logger
 from dray.host.layout import HostLayout
@@ -66,6 +67,7 @@ from dray.node.session.relays import RelayServer
 from dray.node.session.reports import USAGE_REPORT_INTERVAL_S
 from dray.node.session.stream import Session, SessionDependencies, SessionSettings
 from dray.node.system.faults import FaultRegistry
+from dray.views import ImageInfo
 
 START_S = 0.5  # from an assignment until its new containers run, and its old ones have stopped
 DETECTION_S = (1.0, 5.0)  # from a power cut until a node finds one of the lost nodes silent
@@ -147,15 +149,20 @@ class SimulatedNode:
             rng=rng,
             log=log,
         )
-        relays = self._refuse_relays(session)
+        relays = self._serve_relays(session)
         await asyncio.gather(session.run(), renewer.run(), self._run_tasks(), relays)
 
-    async def _refuse_relays(self, session: Session) -> None:
-        """Respond that a request is not supported: an update waits for some response."""
+    async def _serve_relays(self, session: Session) -> None:
+        """Report every image as present and every container as empty; refuse other requests."""
         while True:
             request = await self._relay_requests.get()
             parts = (None, SystemClock(), get_logger("node"))
-            await RelayServer(session.settings, session.identity, *parts)._serve_relay(*request)
+            server = RelayServer(session.settings, session.identity, *parts)
+            server.handlers = {
+                "inspect_images": lambda relay, _: relay.send(ImageInfo(image_id="simulated")),
+                "inspect_layer": lambda relay, query: relay.send(TaskLayer(query.task_id)),
+            }
+            await server._serve_relay(*request)
 
     async def _apply_config(self, config) -> None:
         record = config.record

@@ -264,9 +264,8 @@ class LogMerger:
         node_query, pause_s, is_disconnected, has_begun = query, 0.0, False, False
         while True:
             try:
-                async with self._environment.relays.open(
-                    node_id, OpenRelay(logs=node_query)
-                ) as relay:
+                request = OpenRelay(logs=node_query)
+                async with self._environment.relays.open(node_id, request) as relay:
                     async for message in relay.output():
                         pause_s, is_disconnected = 0.0, False  # a busy node opens it to refuse
                         if isinstance(message, LogLines):

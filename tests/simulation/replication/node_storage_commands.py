@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from dray.cluster.backup_jobs import BackupJob, BackupReport, SavedSnapshot, StoredSnapshot
+from dray.cluster.node_messages import TaskLayer
 from dray.cluster.relay_messages import OpenRelay
 from dray.errors import FailedPrecondition, NotFound
 from dray.views import StorageAnswer, StorageRemoved, StoredVolume
@@ -30,6 +31,8 @@ def serve(node: SimNode, request: OpenRelay, archive: bytes) -> Iterator[object]
                 for name in volumes
             )
         )
+    elif request.inspect_layer:
+        yield TaskLayer(request.inspect_layer.task_id)
     elif request.remove_storage:
         for name in request.remove_storage.volumes:
             if not (users := node.list_users(name)):

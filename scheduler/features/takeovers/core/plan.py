@@ -262,10 +262,9 @@ class _Planner:
     def _keep(self, container: ComposeContainer, service: ServiceSpec | None) -> None:
         self._check_unmounted_databases(container, service)
         if service is not None and service.mode.kind not in JOB_KINDS:
+            files = _get_setup(container).changed_files
             unknown = ChangedFiles(problem="its node has not listed them")
-            self._plan.changed_files[container.name] = (
-                _get_setup(container).changed_files or unknown
-            )
+            self._plan.changed_files[container.name] = files or unknown
         stored = replace(container, setup=None, ports=container.ports[:_STORED_PORTS_MAX])
         if service is not None:
             grace_s = service.task.container.stop_grace_s
