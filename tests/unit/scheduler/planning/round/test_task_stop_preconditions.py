@@ -16,6 +16,7 @@ from dray.model import (
 from dray.scheduler.planning.reason_text import describe
 from dray.scheduler.planning.reconcile.node_checks import (
     ImageCheck,
+    ImageNeed,
 )
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -29,6 +30,7 @@ from tests.support.builders import (
     node_id,
     reserving,
 )
+from tests.support.fakes.present_images import confirm_all
 from tests.unit.scheduler.planning.round.faulty_rounds import ROUNDS, FaultyRounds
 from tests.unit.scheduler.planning.round.in_memory_leader import asking
 
@@ -71,13 +73,14 @@ def test_an_old_task_keeps_running_until_its_replacements_image_is_pulled(make, 
     cluster = make()
     cluster.unreported = set() if is_reported else set(cluster.first.values())
     planned = cluster.run()
-    [need] = planned.node_needs
+    [need] = (need for need in planned.node_needs if isinstance(need, ImageNeed))
     assert cluster.kept() == [1]
     assert "is pulling the image" in planned.plan.notes[-1].message
     cluster.checks[need] = ImageCheck("cannot pull web:2: no space left")
     assert "no space left" in describe(next(iter(cluster.run().wait_by_slot.values())))
     assert cluster.kept() == [1]
     cluster.checks[need], cluster.unreported = ImageCheck(), set()
+    cluster.checks |= confirm_all(cluster.run(1).node_needs)  # a victim's container is inspected
     cluster.run()
     assert cluster.kept() == []
     assert cluster.homes(need.service.service) == {need.node_id}
@@ -129,7 +132,7 @@ def test_a_stopping_task_stays_assigned_while_its_replacement_has_not_reported(e
     cluster = FaultyRounds(a_service())
     cluster.is_doubting = True
     cluster.drain()
-    cluster.run(2)
+    cluster.run(3)  # the first round only has the container inspected
     assert cluster.kept() == []
     cluster.unreported = {task.task_id for task in cluster.tasks() if not task.stop}
     cluster.run()
