@@ -24,6 +24,7 @@ from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.volume_records import ReplicaPromotion, VolumeOperation
 from dray.views import Reboot, RebootPhase, StoredVolume
 from tests.support.builders import CountingIds, a_service, a_slot, a_task, an_id
+from tests.support.fakes.present_images import confirm_all
 from tests.unit.scheduler.features.volumes.builders import (
     DATA,
     N1,
@@ -147,7 +148,9 @@ def test_a_drain_stops_a_cache_and_the_services_with_data_in_one_plan(steps, lea
         replicated = replace(pin, replication=replace(pin.replication, holders=(N2,)))
         pins[key] = with_operation(replicated, move)
     snapshot = replace(view.snapshot, volume_pins=pins)
-    plan = reconcile(snapshot, replace(view.observed, node_checks={}), NOW_S, CountingIds())
+    first = reconcile(snapshot, replace(view.observed, node_checks={}), NOW_S, CountingIds())
+    inspected = replace(view.observed, node_checks=confirm_all(first.node_needs))
+    plan = reconcile(snapshot, inspected, NOW_S, CountingIds())
     assert {action.slot.service for action in plan.actions} == leaving
 
 
