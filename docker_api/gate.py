@@ -119,8 +119,8 @@ class AccessGate:
                 self.access, self._refusal, self._outage = None, str(error), ""
             else:
                 self._outage = str(error)
-        else:  # an older scheduler reports none, and must not undo the limit of a newer one
-            self.access = reported or before or EngineAccess.FULL
+        else:
+            self.access = reported
             self._refusal = self._outage = ""
         self._refreshed_s = self._clock.monotonic_s()
         if before is not None and (self.access is None or self.access.value < before.value):

@@ -34,7 +34,6 @@ from dray.errors import (
     NotFound,
     PermissionDenied,
     Unavailable,
-    Unimplemented,
 )
 from dray.model import ServiceKey
 from dray.names import DOCKER_NETWORK, TaskId, dns_label, is_id
@@ -465,7 +464,7 @@ class ReadHandlers:
             project, key = cluster_objects.locate_config(projects, entry.name)
             try:
                 content = (await client.get_config(project, key)).content
-            except PermissionDenied, Unimplemented:  # a viewer; a scheduler that is older
+            except PermissionDenied:  # a viewer
                 return json_reply(entry.json)
         spec = entry.json["Spec"] | {"Data": base64.b64encode(content).decode()}
         return json_reply(entry.json | {"Spec": spec})

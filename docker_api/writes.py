@@ -64,7 +64,6 @@ from dray.names import check_project_name, check_service_name
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, swarm_service_id, swarm_service_name
 from dray.utils.polling import poll
 from dray.views import Service
-from dray.wire_versions import WireMinor
 
 _CONFLICT_ATTEMPTS_MAX: Final = 10  # on revision conflicts
 _REMOVAL_TIMEOUT_S: Final = 30.0  # a redeployed stack waits this long for its removal to finish
@@ -118,8 +117,7 @@ class WriteHandlers:
                     project_key.key, request, names, await self._fetch_resource_names(client)
                 )
                 wanted = await self._add_subnet_warnings(client, wanted, names)
-                if (await client.get_cluster_info()).wire_minor >= WireMinor.ON_UNHEALTHY:
-                    wanted = restart_unhealthy_at_once(wanted)
+                wanted = restart_unhealthy_at_once(wanted)
                 if await self._try_apply_service(client, stored, wanted, auth):
                     api_id = swarm_service_id(project_key.project, project_key.key)
                     return json_reply({"ID": api_id, "Warnings": wanted.warnings or None}, 201)
@@ -187,7 +185,6 @@ class WriteHandlers:
         if not is_forced and _is_scaling_enough(service, latest.record.spec, wanted.service):
             image = current.task.container.image.reference
             if credentials := parse_registry_auth_header(auth, image):
-                await self._check_scheduler_version(client)
                 await client.apply_project(
                     ProjectSpec(project), registry_credentials=credentials, is_partial=True
                 )
@@ -210,7 +207,6 @@ class WriteHandlers:
     ) -> bool:
         """Apply a service; return False if its project was changed concurrently."""
         image = wanted.service.task.container.image.reference
-        await self._check_scheduler_version(client)
         try:
             await client.apply_project(
                 wanted.project,
@@ -303,7 +299,7 @@ class WriteHandlers:
             await self._get_project_after_removal(client, project)
             if await self._find_resource(client, entry.name, type(entry)) is not None:
                 raise AlreadyExists(f"{section[:-1]} {entry.name} already exists")
-            await self._apply_partial(client, _make_partial_project(project, entry))
+            await client.apply_project(_make_partial_project(project, entry), is_partial=True)
 
     async def _update_secret_or_config(
         self, target: Route, entry: ConfigSpec | SecretSpec
@@ -327,7 +323,7 @@ class WriteHandlers:
                 return Reply(b"")
             if entry.template_driver == old.template_driver:
                 # Only the scheduler can tell whether the data is the same.
-                with contextlib.suppress(InvalidRequest, Unimplemented):
+                with contextlib.suppress(InvalidRequest):
                     await self._relabel(client, stored, entry)
                     return Reply(b"")
             await self._replace_content(client, stored, entry)
@@ -340,9 +336,7 @@ class WriteHandlers:
 
         Raises:
             InvalidRequest: It has data that is not the stored one.
-            Unimplemented: The schedulers are too old.
         """
-        await self._check_scheduler_version(client, WireMinor.RELABEL)
         part = _make_partial_project(stored.spec.name, entry)
         await client.apply_project(
             ProjectSpec(part.name),
@@ -363,7 +357,6 @@ class WriteHandlers:
             mounted = {mount.source for mount in getattr(spec.task.container, section)}
             if entry.key in mounted and spec.dray.run is None:
                 services.append(flag_file_templates(spec, ProjectResources.from_spec(part)))
-        await self._check_scheduler_version(client)
         await client.apply_project(
             replace(part, services=tuple(services)),
             Write(if_revision=stored.project.revision),
@@ -430,25 +423,8 @@ class WriteHandlers:
         """Return the lock that keeps this server's service writes from conflicting."""
         return self._project_locks.setdefault(project, asyncio.Lock())
 
-    async def _apply_partial(self, client: Client, project: ProjectSpec, *removed: str) -> None:
-        """Apply a partial project.
-
-        Raises:
-            Unimplemented: The schedulers are too old, and would take it for the complete project.
-        """
-        await self._check_scheduler_version(client)
-        await client.apply_project(project, is_partial=True, removed=removed)
-
-    async def _check_scheduler_version(
-        self, client: Client, wire_minor_min: int = WireMinor.PARTIAL_APPLY
-    ) -> None:
-        if (await client.get_cluster_info()).wire_minor < wire_minor_min:
-            raise Unimplemented(
-                "the cluster's schedulers are older than this command", hint="upgrade them first"
-            )
-
     async def _remove_from_project(self, client: Client, project: str, path: str) -> None:
-        await self._apply_partial(client, ProjectSpec(project), path)
+        await client.apply_project(ProjectSpec(project), is_partial=True, removed=(path,))
 
     async def _remove_project(self, client: Client, project: str) -> None:
         """Remove a stack, remembering its resources so that deleting them afterwards succeeds."""

@@ -49,7 +49,7 @@ async def _examine(client: Client, context: Context) -> tuple[list[str], list[st
     from dray.views.text import join_truncated
 
     nodes = (await client.list_nodes()).nodes
-    ready = {node.record.name: node.info for node in nodes if node.condition is NodeCondition.READY}
+    ready = {node.record.name for node in nodes if node.condition is NodeCondition.READY}
     addresses = await port_probes.find_addresses(context, nodes)
     proxies = await port_probes.list_proxy_nodes(client, nodes)
     wanted = sorted(proxies or ready)
@@ -59,9 +59,6 @@ async def _examine(client: Client, context: Context) -> tuple[list[str], list[st
         is_listening=bool(proxies),
     )
     names_by_note = {
-        "too old to report missing programs": [
-            name for name, info in ready.items() if info and not info.os_ids
-        ],
         "ports cannot be tested from this computer": [
             *(name for name in wanted if name not in addresses),
             *(name for name, ports in closed.items() if ports is None),

@@ -226,7 +226,6 @@ async def _remove_project_and_wait(
         find_unreachable_holders,
         has_kept_data,
         summarize_volume_removal,
-        tear_down,
         try_fetch_inventory,
     )
     from dray.deploy.removed import wait_until_project_gone
@@ -242,7 +241,7 @@ async def _remove_project_and_wait(
     if selection is None:
         reply = await client.remove_project(project, write, remove_volumes=args.volumes)
     else:
-        reply = await tear_down(client, project, selection, write)
+        reply = await client.tear_down_project(project, selection, write)
         if kept := ", ".join(key.replace("@", " (anonymous)") for key in reply.unselected_volumes):
             context.warn(
                 f"note: without {flags}, -v keeps the volumes that no active service uses: "

@@ -216,11 +216,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
     def act(args: argparse.Namespace, context: Context) -> ExitCode:
 
         from dray.cli.workflows.diagnostics.changed_files import list_drain_warnings
-        from dray.cli.workflows.wait.drained import (
-            DrainProblems,
-            leaves_anonymous_data,
-            predict_drain_problems,
-        )
+        from dray.cli.workflows.wait.drained import DrainProblems, predict_drain_problems
         from dray.model import Availability
 
         wanted: Availability = Availability[name]
@@ -232,7 +228,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
                 for warning in context.call(partial(list_drain_warnings, node=node)):
                     context.warn(f"warning: {warning}")
             reply = _update_node(context, node, availability=wanted)
-            if leaves_anonymous_data(reply):  # printed already
+            if reply.leaves_anonymous_data:  # printed already
                 problems = problems._replace(data_left_behind_warning="")
             effect = f" ({_EFFECT_BY_AVAILABILITY[name]})" if context.out.isatty() else ""
             print(f"node {node}: {wanted.name.lower()}{effect}", file=context.out)
@@ -284,10 +280,6 @@ def _edit_protected_labels(args: argparse.Namespace, context: Context) -> ExitCo
     else:
         cluster = context.call(lambda client: client.get_cluster_info()).cluster
     assert cluster is not None, "every response names the cluster"
-    if added and not cluster.protected_labels:
-        raise FailedPrecondition(
-            "this scheduler cannot protect labels", hint="upgrade all managers"
-        )
     print(f"protected labels: {', '.join(cluster.protected_labels) or 'none'}", file=context.out)
     return ExitCode.CONVERGED
 

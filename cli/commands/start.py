@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Iterable, Mapping
-from functools import partial
 from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import (
@@ -29,7 +28,7 @@ from dray.cli.workflows.services.selection import (
     list_stopped_replicas,
     select_services,
 )
-from dray.errors import FailedPrecondition, Unimplemented
+from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
     from dray.cli.views.changes import ChangesView
@@ -135,8 +134,8 @@ async def _choose_replicas(
 ) -> dict[str, int]:
     """Return the replica counts of the services to start.
 
-    One that `dray scale` or its file set to 0 starts only if it is named. Earlier releases did not
-    record the cause, so there the services that went to 0 last count as stopped.
+    One that `dray scale` or its file set to 0 starts only if it is named. A revision that an
+    earlier release stored has no cause, so of those the ones that went to 0 last count as stopped.
     """
     replicas = list_stopped_replicas(services.values())
     records = [service.record for service in services.values() if service.record.spec.is_stopped]
@@ -206,10 +205,8 @@ async def _write_starts(
         scaled = await client.scale_services(project, replicas)
         view = ChangesView(project, scaled.revision, scaled.services)
     if exited:
-        restart = partial(client.restart_services, project, exited, skip_dependents=True)
-        try:
-            restarted = await restart(in_place=True)
-        except Unimplemented:  # an older cluster, which starts no container twice
-            restarted = await restart()
+        restarted = await client.restart_services(
+            project, exited, skip_dependents=True, in_place=True
+        )
         view = ChangesView(project, restarted.revision, (*view.changes, *restarted.services))
     return view

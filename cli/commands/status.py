@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.base.arguments import add_format_flag
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.cli.workflows.diagnostics.problems import UNKNOWN_PROBLEMS, fetch_diagnosis
+from dray.cli.workflows.diagnostics.problems import UNKNOWN_PROBLEMS, fetch_problems
 from dray.cluster.ports import STORE_PORT
 from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
@@ -75,17 +75,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.views import Verdict
 
     problems: tuple[Problem, ...] | None = None
-    diagnosis: Diagnosis | None = None
     risks = ""
 
     async def fetch(client: Client) -> GetStatusResponse:
-        nonlocal problems, diagnosis, risks
-        status, (problems, _) = await asyncio.gather(
+        nonlocal problems, risks
+        status, problems = await asyncio.gather(
             client.get_status(with_diagnosis=True),
-            fetch_diagnosis(client, with_ended=args.history, is_diagnosed=False),
+            _try_fetch_problems(client, with_ended=args.history),
         )
-        # An older scheduler diagnoses only in a call of its own.
-        diagnosis = status.diagnosis or (await fetch_diagnosis(client))[1]
         if context.is_table and not args.history:
             risks = await _summarize_risks(client, status)
         return status
@@ -103,7 +100,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if is_lost := is_quorum_lost(reply.etcd):  # nobody can record that the leader's lease expired
         reply = replace(reply, leader=None)
     now_s, listed = context.unix_s(), problems or ()
-    diagnosis = _complete_diagnosis(diagnosis, reply, problems)
+    diagnosis = _complete_diagnosis(reply)
     view = StatusView(reply, now_s, listed, risks, diagnosis, args.verbose)
     if args.history or not context.is_table:
         context.print_result(ProblemsView(listed, now_s) if args.history else view)
@@ -137,15 +134,21 @@ async def _summarize_risks(client: Client, status: GetStatusResponse) -> str:
     return summarize_risks(None)
 
 
-def _complete_diagnosis(
-    diagnosis: Diagnosis | None, status: GetStatusResponse, problems: tuple[Problem, ...] | None
-) -> Diagnosis:
-    """Make up for a scheduler that sends none, or whose last poll had not seen the quorum go."""
-    from dray.cli.views.diagnosis import derive_diagnosis
-    from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
+async def _try_fetch_problems(client: Client, *, with_ended: bool) -> tuple[Problem, ...] | None:
+    """Return the problems; None: they are unknown, and the status is shown without them."""
+    try:
+        return await fetch_problems(client, with_ended=with_ended)
+    except Unavailable, DeadlineExceeded:
+        return None
 
-    diagnosis = diagnosis or derive_diagnosis(problems)
+
+def _complete_diagnosis(status: GetStatusResponse) -> Diagnosis:
+    """Return the diagnosis, with a loss of quorum that the scheduler's last poll had not seen."""
+    from dray.cluster.quorum_loss import describe_lost_quorum, is_quorum_lost
+    from dray.views import Diagnosis, Verdict
+
+    assert status.diagnosis is not None, "it was asked for"
     if not is_quorum_lost(status.etcd):
-        return diagnosis
-    others = (problem for problem in diagnosis.problems if problem.kind != ProblemKind.QUORUM)
-    return derive_diagnosis([describe_lost_quorum(status.etcd), *others])
+        return status.diagnosis
+    others = (item for item in status.diagnosis.problems if item.kind != ProblemKind.QUORUM)
+    return Diagnosis(Verdict.FAILING, (describe_lost_quorum(status.etcd), *others))

@@ -420,7 +420,6 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
     from dray.cli.base.connection import open_client
     from dray.cli.workflows.storage.local_backups import (
         back_up_volume,
-        check_node_supports_manifests,
         restore_volume,
         verify_backup_file,
     )
@@ -441,7 +440,6 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
                     "or `dray import compose PROJECT --finish` if an import has kept it"
                 )
             raise FailedPrecondition(f"{', '.join(volume.users)} uses {args.volume}", hint=hint)
-        await check_node_supports_manifests(client, target)
         before = await asyncio.to_thread(_unused_backup_path, f"{volume.name}-before-restore")
         require_confirmation(
             args, context, f"Replace the data of {args.volume} on {target.node} by {size}?"

@@ -24,7 +24,6 @@ from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.page_state import ListPage, Page, TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.changes import DiffView
-from dray.cli.views.diagnosis import derive_diagnosis
 from dray.cli.views.ingress import IngressView
 from dray.cli.views.lists import HistoryView
 from dray.cli.views.log_lines import LogLineDecoder
@@ -40,7 +39,6 @@ from dray.errors import (
     InvalidRequest,
     NotFound,
     Unavailable,
-    Unimplemented,
 )
 from dray.model import Event, ProjectSpec, ServiceKey
 from dray.views import LogQuery, UsageHistory, UsageQuery, WatchKind
@@ -186,11 +184,11 @@ async def _reload_periodically(
 
 async def _load_problems(page: ListPage, sources: PageDataSources) -> str:
     reply = await sources.client.list_problems(page.location.project, with_diagnosis=True)
-    problems = (reply.diagnosis or derive_diagnosis(reply.problems)).problems
-    if not (reply.header.is_observed or (reply.diagnosis and problems)):
+    assert reply.diagnosis is not None, "it was asked for"
+    problems = reply.diagnosis.problems
+    if not (reply.header.is_observed or problems):
         raise Unavailable("the problems are unknown: there is no leader", hint="see `dray status`")
-    warnings = reply.diagnosis.warnings if reply.diagnosis else ()
-    problems += tuple(replace(warning, kind=WARNING_KIND) for warning in warnings)
+    problems += tuple(replace(warning, kind=WARNING_KIND) for warning in reply.diagnosis.warnings)
     page.set_entries(
         [ListRow(f"{item.kind} {item.subject}", item.subject, item) for item in problems]
     )
@@ -270,8 +268,6 @@ async def load_graphs(page: GraphPage, sources: PageDataSources) -> str:
         async with semaphore:
             try:
                 histories[name] = (await sources.client.get_usage_history(name, query)).history
-            except Unimplemented:
-                missing.append(f"{name} runs an older version")
             except Unavailable, DeadlineExceeded:  # the result says so
                 missing.append(f"{name} does not respond")
             except DrayError as error:

@@ -233,11 +233,12 @@ class ClusterApp(App[None]):
         while True:
             try:
                 reply = await self._client.list_problems(session.project, with_diagnosis=True)
-                current = reply.diagnosis or reply  # an older scheduler lists only lasting ones
-                session.problems = current.problems if reply.header.is_observed else None
-                session.activities = reply.diagnosis.activities if reply.diagnosis else ()
-                session.warnings = reply.diagnosis.warnings if reply.diagnosis else ()
-                session.unchecked_sites = reply.diagnosis.unchecked_sites if reply.diagnosis else ()
+                diagnosis = reply.diagnosis
+                assert diagnosis is not None, "it was asked for"
+                session.problems = diagnosis.problems if reply.header.is_observed else None
+                session.activities = diagnosis.activities
+                session.warnings = diagnosis.warnings
+                session.unchecked_sites = diagnosis.unchecked_sites
             except DrayError:  # the footer reports an outage, the problems page the rest
                 session.problems = None
             session.refresh()  # the states of projects and services show their problems

@@ -105,7 +105,7 @@ def compute_costs(
 
     Args:
         freed: The names of the nodes that are empty, or that rebalancing would empty.
-        estimates: What tasks need; an older scheduler has none.
+        estimates: What tasks need; for a service without one, its reservations count.
     """
     nodes_by_id = {node.record.node_id: node for node in nodes}
     shares: dict[NodeId, dict[str, float]] = defaultdict(lambda: defaultdict(float))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, replace
 from typing import Final
 
@@ -19,15 +19,6 @@ _WIDTH_MIN: Final = 40
 _SITES_SHOWN_MAX: Final = 3
 
 
-def derive_diagnosis(problems: Iterable[Problem] | None) -> Diagnosis:
-    """Return what an older scheduler's problems tell; None: they are unknown.
-
-    It lists a failure only once that has lasted, so their absence is no proof of health.
-    """
-    lasting = tuple(complete_problem(item) for item in problems or () if not item.ended_unix_s)
-    return Diagnosis(Verdict.FAILING if lasting else Verdict.UNKNOWN, lasting)
-
-
 def complete_problem(problem: Problem) -> Problem:
     """Return a stored problem with a headline and a cause, as one of a diagnosis has."""
     if problem.headline:
@@ -35,7 +26,7 @@ def complete_problem(problem: Problem) -> Problem:
     return replace(problem, headline=f"{problem.subject} has a problem", cause=problem.message)
 
 
-def describe_verdict(diagnosis: Diagnosis, *, has_leader: bool = False) -> str:
+def describe_verdict(diagnosis: Diagnosis) -> str:
     """Return the line that says whether all is well."""
     match diagnosis.verdict:
         case Verdict.HEALTHY:
@@ -47,9 +38,7 @@ def describe_verdict(diagnosis: Diagnosis, *, has_leader: bool = False) -> str:
         case Verdict.UNKNOWN:
             if diagnosis.activities:
                 return "Unknown: no problem so far, but not every node has reported."
-            if has_leader:
-                return "Unknown: the leader reports no lasting problem; `dray ps` shows new ones."
-            return "Unknown: there is no leader, or it is too old to tell."
+            return "Unknown: no leader has responded."
         case Verdict.FAILING:
             groups = group_problems(diagnosis.problems)
             silenced = sum(group.cause.is_silenced for group in groups)

@@ -73,7 +73,7 @@ class IngressView:
             for certificate in map(by_host.get, route.hosts)
             if certificate and (certificate.problem or certificate.is_expiring)
         )
-        # An older scheduler reports only the route.
+        # The list of certificates has a limit; beyond it, there is only the route's status.
         certificate = next(troubled, by_host.get(route.host)) or CertificateStatus(
             route.host, status.issuer, status.issuer, status.ends_unix_s, problem=status.problem
         )

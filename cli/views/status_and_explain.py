@@ -95,7 +95,7 @@ class StatusView:
     def lines(self, width: int = 0) -> list[str]:
         """Return the verdict, the problems, what is under way, and the facts."""
         diagnosis, is_cut = self.diagnosis, not self.is_verbose
-        verdict = describe_verdict(diagnosis, has_leader=self.reply.leader is not None)
+        verdict = describe_verdict(diagnosis)
         sites = describe_site_states(diagnosis)
         lines = wrap_line(f"{verdict} {sites}", width) if sites else [verdict]
         all_groups = group_problems(diagnosis.problems)
@@ -141,7 +141,7 @@ class StatusView:
         rows += [("relayed", text) for text in reply.relayed_transfers[:_RELAYED_ROWS_MAX]]
         if (more := len(reply.relayed_transfers) - _RELAYED_ROWS_MAX) > 0:
             rows.append(("relayed", f"and {more} more: `dray status --format json`"))
-        # An older scheduler lists these as problems only once they have lasted.
+        # What the diagnosis has listed is not repeated.
         listed = {text for item in self.diagnosis.problems for text in (item.subject, item.message)}
         rows += [("skipped", text) for text in reply.problems if text not in listed]
         rows += [
@@ -345,7 +345,7 @@ class ExplainView:
         return lines if self.detail_lines() or not lines or lines[-1] else lines[:-1]
 
     def detail_lines(self) -> list[str]:
-        """Return what the diagnosis does not say; an older scheduler sends none."""
+        """Return what the diagnosis does not say."""
         reply, diagnosis = self.reply, self.reply.diagnosis or _UNKNOWN
         causes = [item.cause for item in diagnosis.problems + diagnosis.activities if item.cause]
 

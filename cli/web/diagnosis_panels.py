@@ -10,7 +10,7 @@ from typing import Final
 from dray.cli.dashboard.core.cluster_state import OUTAGE_GRACE_S
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.dashboard.page_loaders import PageDataSources
-from dray.cli.views.diagnosis import derive_diagnosis, describe_site_states, describe_verdict
+from dray.cli.views.diagnosis import describe_site_states, describe_verdict
 from dray.cli.views.status_and_explain import ExplainView
 from dray.cli.web.panel_values import ACTION_PROJECTS, Values, get_objects
 from dray.cli.web.parameters import Selection
@@ -28,7 +28,8 @@ _TONE_BY_VERDICT: Final = {Verdict.HEALTHY: Tone.GOOD, Verdict.FAILING: Tone.BAD
 
 
 def _read_diagnosis(reply: ListProblemsResponse) -> Diagnosis:
-    return reply.diagnosis or derive_diagnosis(reply.problems)
+    assert reply.diagnosis is not None, "it was asked for"
+    return reply.diagnosis
 
 
 def _present(diagnosis: Diagnosis, problems_max: int) -> Values:
@@ -53,7 +54,7 @@ async def fetch_current_problems(sources: PageDataSources) -> Sequence[Problem]:
     if not sources.cluster.staleness_warning(sources.clock.unix_s()):  # or the call would wait
         with contextlib.suppress(DrayError):  # the header reports it
             reply = await sources.client.list_problems(with_diagnosis=True)
-            return reply.diagnosis.problems if reply.diagnosis else ()
+            return _read_diagnosis(reply).problems
     return ()
 
 
@@ -119,12 +120,10 @@ async def load_service_diagnosis(sources: PageDataSources, selection: Selection)
     """Say whether a service is well, and otherwise why not and what helps."""
     project, name = selection.project, selection.service
     reply = await sources.client.explain_service(project, name, LOG_LINES_MAX)
-    if (diagnosis := reply.diagnosis) is None:  # the scheduler is older
-        problems = (await sources.client.list_problems(project)).problems
-        diagnosis = derive_diagnosis(item for item in problems if item.service == name)
+    assert reply.diagnosis is not None, "every explanation has one"
     service = reply.service
     facts = format_replica_counts(service.slots, service.desired) if service else ""
-    return {**_present(diagnosis, SERVICE_PROBLEMS_MAX), "facts": facts}
+    return {**_present(reply.diagnosis, SERVICE_PROBLEMS_MAX), "facts": facts}
 
 
 async def load_explanation(sources: PageDataSources, selection: Selection) -> Values:

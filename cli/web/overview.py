@@ -131,7 +131,6 @@ async def load_data(sources: PageDataSources, _: Selection) -> Values:
         "rows": sorted(data, key=lambda item: rank_tone(item.tone))[:OVERVIEW_ROWS_MAX],
         "total": len(data),
         "unprotected": sum(not (item.backup or item.replicas) for item in data),
-        "is_complete": reply.lists_unprotected,
     }
 
 

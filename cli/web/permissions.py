@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from dray.cli.dashboard.page_loaders import PageDataSources
-from dray.errors import DrayError, ErrorCode
+from dray.errors import DrayError
 
 RPC_BY_ACTION: Final = {
     "restart": "RestartServices",
@@ -49,12 +49,7 @@ class Permissions:
 
 async def is_denied(sources: PageDataSources, rpc: str, project: str) -> bool:
     """Return whether a call would be refused, without the audit log entry of a refusal."""
-    try:
-        reply = await sources.client.check_permissions([rpc], [project])
-    except DrayError as error:
-        if error.code is ErrorCode.UNIMPLEMENTED:  # an older scheduler refuses the call itself
-            return False
-        raise
+    reply = await sources.client.check_permissions([rpc], [project])
     return not any(rpc in item.methods for item in reply.permissions)
 
 
@@ -92,11 +87,8 @@ class PermissionCache:
             async with asyncio.timeout(TIMEOUT_S):
                 reply = await sources.client.check_permissions(sorted(_RPCS), names)
             rpcs = {item.project: frozenset(item.methods) for item in reply.permissions}
-        except (DrayError, TimeoutError) as error:  # a panel is useful without its buttons
-            if isinstance(error, DrayError) and error.code is ErrorCode.UNIMPLEMENTED:
-                rpcs = dict.fromkeys(names, _RPCS)  # an older scheduler refuses in the preview
-            else:
-                rpcs = {name: entry.rpcs for name, entry in self._select(names).items()}
-                ttl_s = RETRY_INTERVAL_S
+        except DrayError, TimeoutError:  # a panel is useful without its buttons
+            rpcs = {name: entry.rpcs for name, entry in self._select(names).items()}
+            ttl_s = RETRY_INTERVAL_S
         expires_s = sources.clock.monotonic_s() + ttl_s
         return {name: _Entry(rpcs.get(name, frozenset()), expires_s) for name in names}

@@ -23,11 +23,13 @@ from dray.views import ExecInput
 INPUT_BYTES_MAX: Final = 4_096  # of one message
 QUEUED_INPUTS_MAX: Final = 1_024
 UNACKNOWLEDGED_OUTPUTS_MAX: Final = 32  # of up to 64 KiB each
-HANGUP_TIMEOUT_S: Final = 2.0
 
 
 async def relay_shell(websocket: WebSocket) -> None:
-    """Run a shell with the caller's rights, until it exits or the browser leaves."""
+    """Run a shell with the caller's rights, until it exits or the browser leaves.
+
+    The node hangs the shell up when the session closes (`ExecStart.hang_up`).
+    """
     await websocket.accept(WEBSOCKET_PROTOCOL)
     with contextlib.suppress(WebSocketDisconnect):
         try:
@@ -64,21 +66,11 @@ class _Relay:
         try:
             await asyncio.wait((output, receiving), return_when=asyncio.FIRST_COMPLETED)
             if receiving.done():
-                await self._hang_up(output)
                 receiving.result()
             return output.result()
         finally:
             await cancel_and_wait(output, receiving, sending)
             await asyncio.gather(output, receiving, return_exceptions=True)
-
-    async def _hang_up(self, output: asyncio.Task[int]) -> None:
-        """End the shell as a closed terminal does; older nodes ignore `ExecStart.hang_up`."""
-        self._is_discarding = True
-        for queue in (self._inputs, self._unacknowledged):
-            while not queue.empty():
-                queue.get_nowait()
-        self._inputs.put_nowait(ExecInput(signal="SIGHUP"))
-        await asyncio.wait([output], timeout=HANGUP_TIMEOUT_S)
 
     async def _send_output(self) -> int:
         exit_code = None

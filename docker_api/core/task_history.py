@@ -83,7 +83,7 @@ def has_written_line(task: Task, line: LogLine) -> bool:
     report = task.observed
     if report is None:
         return line.task_id == task.task_id
-    if not report.attempt:  # a job's result that an older release stored
+    if not report.attempt:  # the stored result of a job may lack it
         return True
     if line.task_id != report.task_id:
         return False

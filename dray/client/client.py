@@ -30,7 +30,6 @@ from dray.client.web import WebCalls
 from dray.convert import PAGE_ITEMS_MAX, to_proto
 from dray.errors import InvalidCompose, ResourceExhausted
 from dray.names import TaskId, id_bytes
-from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.model import (
@@ -374,11 +373,10 @@ class Client(
             registry_credentials: Entries of Docker's `auths` as JSON, by registry; an empty one
                 deletes the stored entry.
             force_replace: Replace tasks that have not changed, too.
-            is_partial: Change only what `project` names; all else of it stays as it is. From
-                `wire_minor` 4 of the cluster on.
+            is_partial: Change only what `project` names; all else of it stays as it is.
             removed: What is removed: "services.web", or with `is_partial` also "secrets.pw".
             relabeled_configs: With `is_partial`: stored configs that get these labels. A content is
-                optional, and refused if it is not the stored one. From `wire_minor` 9 on.
+                optional, and refused if it is not the stored one.
             relabeled_secrets: Like `relabeled_configs`, but for secrets.
             source: The files that `project` was loaded from; None: the stored source stays.
             orphans: Deployed services that the files no longer have. No other service may take over
@@ -389,8 +387,6 @@ class Client(
             updates_users: With `is_partial`: also update the services that mount its contents.
             stopped_replicas: For services without replicas, the number that a start gives them.
         """
-        if stopped_replicas:
-            await self._require_stop_options(WireMinor.NO_START)
         requests = split_into_apply_requests(project, registry_credentials or {})
         requests[0].remove_absent_services = remove_absent_services
         requests[0].force_replace = force_replace
@@ -484,10 +480,9 @@ class Client(
 
         Args:
             project: The project's name.
-            with_environment: With the environments of its services: most of a large project. An
-                older scheduler returns them in any case.
-            with_secret_times: With the time when each secret last changed. They are missing from
-                an older scheduler, and for a project that exceeds one message.
+            with_environment: With the environments of its services: most of a large project.
+            with_secret_times: With the time when each secret last changed. They are missing for
+                a project that exceeds one message.
         """
         request = cluster_pb2.GetProjectRequest(
             project=project,
@@ -519,7 +514,7 @@ class Client(
     ) -> views.RemoveProjectResponse:
         """Stop and remove a project; with `remove_volumes`, its data too.
 
-        `keep_volumes` has the keys of volumes that stay; an older scheduler then keeps all.
+        `keep_volumes` has the keys of volumes that stay.
         """
         request = cluster_pb2.RemoveProjectRequest(
             project=project,
@@ -588,10 +583,6 @@ class Client(
             skip_dependents: Leave out the services that depend on them with `restart: true`.
             in_place: Stop all their containers and start them again, with their files.
         """
-        if in_place:
-            await self._require_stop_options(WireMinor.KEPT_CONTAINERS)
-        elif skip_dependents:
-            await self._require_stop_options()
         request = cluster_pb2.RestartServicesRequest(
             project=project, services=services, skip_dependents=skip_dependents, in_place=in_place
         )
@@ -617,8 +608,9 @@ class Client(
 
         `resolves_directories` is that of `apply_project`, for `options.spec`.
         """
-        if options is not None and options.spec is not None:  # older schedulers accept only that
-            spec = dataclasses.replace(options.spec.with_explicit_updates(), local_paths=())
+        if options is not None and options.spec is not None:
+            # A run's mounts must not decide where later deployments put the same paths.
+            spec = dataclasses.replace(options.spec, local_paths=())
             options = dataclasses.replace(options, spec=spec)
         request = cluster_pb2.RunServiceRequest(
             project=project,
@@ -962,11 +954,7 @@ class Client(
     async def get_usage_history(
         self, node: str, query: views.UsageQuery | None = None
     ) -> views.GetUsageHistoryResponse:
-        """Return the last hour's resource usage of a node and of the requested slots.
-
-        Raises:
-            Unimplemented: The node or a scheduler is too old for this call.
-        """
+        """Return the last hour's resource usage of a node and of the requested slots."""
         request = cluster_pb2.GetUsageHistoryRequest(
             node=node, query=to_proto(query or views.UsageQuery(), node_pb2.UsageQuery)
         )

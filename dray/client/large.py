@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from dray import views
@@ -15,7 +15,7 @@ from dray.convert.wire import (
     PROJECT_CHUNK_BYTES,
     service_too_large_error,
 )
-from dray.errors import InvalidRequest, ResourceExhausted
+from dray.errors import ResourceExhausted
 
 if TYPE_CHECKING:
     from dray.model import ProjectSpec, ServiceSpec
@@ -85,51 +85,12 @@ def _environment_bytes(service: ServiceSpec) -> int:
     return sum(len(variable.name) + len(variable.value or "") for variable in variables)
 
 
-def _clear_refused_marks(parts: Sequence[Any], refusal: str) -> bool:
-    """Clear the marks in the messages that a refusal names; return whether any was set."""
-    services = [spec for part in parts for spec in part.services]
-    policies = [policy for spec in services for policy in (spec.update, spec.rollback)]
-    marks = (
-        *((policy, "has_default_order") for policy in policies),
-        *((policy, "has_default_monitor") for policy in policies),
-        *((spec, "local_paths") for spec in services),
-        *((spec.dray, "has_explicit_wait") for spec in services),
-        *((volume, "has_explicit_single_copy") for part in parts for volume in part.volumes),
-        *((volume, "has_explicit_interval") for part in parts for volume in part.volumes),
-    )
-    refused = [
-        (message, field)
-        for message, field in marks
-        if getattr(message, field) and f"{message.DESCRIPTOR.name} has a field" in refusal
-    ]
-    for message, field in refused:
-        message.ClearField(field)
-    return bool(refused)
-
-
-async def retry_without_marks[T](parts: Sequence[Any], send: Callable[[], Awaitable[T]]) -> T:
-    """Send the messages of a project. An older scheduler gets them without the marks it refuses."""
-    try:
-        return await send()
-    except InvalidRequest as error:
-        # Only the message tells: during an upgrade, the next call may reach a newer scheduler.
-        if not _clear_refused_marks(parts, str(error)):
-            raise
-    return await retry_without_marks(parts, send)
-
-
 class ChunkedProjectCalls(UnaryCalls):
     """The client calls that transfer a project in chunks."""
 
     async def _apply_project(self, requests: list[Any], write: Write) -> views.ApplyProjectResponse:
-        parts = (requests[0].project, *requests[1:])
-        return await retry_without_marks(parts, lambda: self._send_project(requests, write))
-
-    async def _send_project(self, requests: list[Any], write: Write) -> views.ApplyProjectResponse:
         if len(requests) == 1:
             return await self._call_write(requests[0], write, views.ApplyProjectResponse)
-        if write.stop_grace_s is not None:
-            await self._require_stop_options()
         requests[0].write.CopyFrom(self._encode_write_options(write))
         return await self._apply_project_in_chunks(requests)
 

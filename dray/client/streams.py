@@ -20,7 +20,7 @@ from dray.api.v1 import cluster_pb2, node_pb2, stream_pb2
 from dray.client.base import ClientCore
 from dray.client.channels import to_dray_error
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
-from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
+from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.utils.backoff import Backoff
 
 _RECONNECT_BACKOFF: Final = Backoff(first_s=0.05, max_s=2.0)
@@ -117,16 +117,9 @@ class StreamCalls(ClientCore):
             revision=query.revision if revision is None else revision,
             grep=grep or query.grep,
         )
-        is_confirmed = not query.has_filter
         request = cluster_pb2.StreamLogsRequest(query=to_proto(query, stream_pb2.LogQuery))
         async for reply in self._stream_and_decode(request, views.StreamLogsResponse):
             self.note(reply.header)
-            is_confirmed = is_confirmed or reply.is_filtered
-            if not is_confirmed:
-                raise FailedPrecondition(
-                    "the leader's version of dray cannot search or filter logs",
-                    hint="upgrade the managers",
-                )
             yield reply
 
     async def watch(
@@ -149,8 +142,7 @@ class StreamCalls(ClientCore):
             project: Only of this one; empty: of all.
             with_usage: Include the resource usage of tasks and nodes.
             is_patient: Retry forever while the cluster is unreachable.
-            with_environment: With the environments of services: most of a large project. An older
-                scheduler sends them in any case.
+            with_environment: With the environments of services: most of a large project.
             on_break: Called with the error before each reconnect.
 
         Raises:
@@ -287,7 +279,7 @@ class StreamCalls(ClientCore):
         Raises:
             NotFound: There is no such node; or it has no such image, and the archive was empty.
                 With `image.layers`, `context["held_layers"]` then tells how many of them the node
-                has, unless it or the leader is of an older release.
+                has.
             DrayError: The call was refused or interrupted; the node never keeps a partial image.
         """
         identity = to_proto(image, stream_pb2.ImageIdentity)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 from dray import views
 from dray.api.v1 import cluster_pb2, directories_pb2, spec_pb2
-from dray.client.large import retry_without_marks
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import to_proto
 
@@ -79,11 +78,8 @@ class TakeoverCalls(UnaryCalls):
         )
         for registry, auth in sorted((registry_credentials or {}).items()):
             request.registry_credentials.add(registry=registry, auth=auth)
-        return await retry_without_marks(
-            [request.project],
-            lambda: self._call_write(
-                request, write, views.StartTakeoverResponse, extra_s=_START_EXTRA_S
-            ),
+        return await self._call_write(
+            request, write, views.StartTakeoverResponse, extra_s=_START_EXTRA_S
         )
 
     async def get_takeover(self, project: str) -> views.GetTakeoverResponse:

@@ -15,9 +15,8 @@ from dray.api.v1 import cluster_pb2, types_pb2
 from dray.client.base import ClientCore
 from dray.cluster.running_images import RunningImage
 from dray.convert import from_proto
-from dray.errors import DrayError, ErrorCode, Unimplemented
+from dray.errors import DrayError, ErrorCode
 from dray.names import RequestId, id_bytes
-from dray.wire_versions import WireMinor
 
 LIST_ITEMS_MAX: Final = 1_000_000  # items of one list in memory; more: ask by project or node
 _LIST_ATTEMPTS_MAX: Final = 5  # attempts at a list whose revision gets compacted
@@ -81,18 +80,8 @@ class UnaryCalls(ClientCore):
     async def _call_write[V](
         self, request: Any, write: Write, reply_class: type[V], *, extra_s: float = 0.0
     ) -> V:
-        if write.stop_grace_s is not None:
-            await self._require_stop_options()
         request.write.CopyFrom(self._encode_write_options(write))
         return await self._call(request, reply_class, is_write=True, extra_s=extra_s)
-
-    async def _require_stop_options(self, wire_minor: int = WireMinor.STOP_OPTIONS) -> None:
-        """Refuse an option that an older scheduler would ignore."""
-        info = await self._call(cluster_pb2.GetClusterInfoRequest(), views.GetClusterInfoResponse)
-        if info.wire_minor < wire_minor:
-            raise Unimplemented(
-                "the cluster's schedulers are older than this option", hint="upgrade them first"
-            )
 
     def _encode_write_options(self, write: Write) -> types_pb2.WriteOptions:
         return types_pb2.WriteOptions(

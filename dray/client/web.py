@@ -9,7 +9,6 @@ from dray import views
 from dray.api.v1 import cluster_pb2
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import to_proto
-from dray.errors import FailedPrecondition
 
 _PROVIDER_S: Final = 20.0  # extra timeout of the calls in which a scheduler asks the provider
 
@@ -37,13 +36,7 @@ class WebCalls(UnaryCalls):
             client_secret=client_secret,
             mappings=[to_proto(mapping, cluster_pb2.WebMapping) for mapping in mappings],
         )
-        reply = await self._call_write(request, write, views.UpdateWebResponse, extra_s=_PROVIDER_S)
-        if allow and not reply.allow:
-            raise FailedPrecondition(
-                "the scheduler runs an earlier release of dray, which cannot close the dashboard",
-                hint="finish `dray cluster upgrade` first",
-            )
-        return reply
+        return await self._call_write(request, write, views.UpdateWebResponse, extra_s=_PROVIDER_S)
 
     async def get_web(self) -> views.GetWebResponse:
         """Return the shared dashboard's settings, the nodes that serve it, and its sessions."""

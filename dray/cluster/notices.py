@@ -65,7 +65,6 @@ class NoticeKind(enum.Enum):
         "{names} have no value here; values that the cluster has are kept",
         "note",
     )
-    EMPTIED_SECRET = _Style(Importance.UNMET)  # noqa: PIE796 - styles are compared by identity
 
     # Local paths.
     COPIED = _detail("copied, so an edit needs another `dray up`")

@@ -1,6 +1,6 @@
 """Recognizes and describes the loss of etcd's quorum.
 
-A scheduler reports it in its diagnosis. A client does so itself if the scheduler is older.
+A scheduler reports it in its diagnosis. `dray status` adds it if that predates the loss.
 """
 
 from __future__ import annotations

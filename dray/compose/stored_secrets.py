@@ -10,7 +10,6 @@ from dray.compose.types import Loaded, Problem, format_key_path
 from dray.model import ProjectSpec, SecretSpec, ServiceSpec
 
 _KEPT_HINT: Final = "the value in the cluster is kept"
-_TOO_OLD: Final = "the cluster's schedulers are too old to keep a stored value"
 
 
 def find_absent_secrets(loaded: Loaded) -> dict[str, Problem]:
@@ -31,19 +30,13 @@ def list_other_refusals(loaded: Loaded) -> tuple[Problem, ...]:
 
 
 def use_stored_secrets(
-    loaded: Loaded,
-    deployed: ProjectSpec | None,
-    services: Iterable[ServiceSpec],
-    *,
-    is_supported: bool = True,
+    loaded: Loaded, deployed: ProjectSpec | None, services: Iterable[ServiceSpec]
 ) -> tuple[Loaded, tuple[Problem, ...]]:
     """Return the project, refused for each needed secret without a value, and notes on the rest.
 
     Args:
         services: Those that are deployed. A secret that only others use may have no value.
-        is_supported: The scheduler knows `stored_key`; otherwise only local values count.
     """
-    deployed = deployed if is_supported else None
     absent, project = find_absent_secrets(loaded), loaded.project
     stored = {secret.key for secret in deployed.secrets if not secret.external} if deployed else ()
     needed = list_used_secrets(services)
@@ -53,11 +46,9 @@ def use_stored_secrets(
             notes.append(replace(problem, hint=_KEPT_HINT))
         elif key in needed:
             store = f"or store it with `dray secrets set {project.name}/{key}`"
-            hint = f"{problem.hint}; {store if is_supported else _TOO_OLD}"
-            refusals.append(replace(problem, hint=hint))
+            refusals.append(replace(problem, hint=f"{problem.hint}; {store}"))
     empty = _find_empty_secrets(loaded)
-    unkept = "" if is_supported else f"it is deployed empty, because {_TOO_OLD}"
-    notes += (replace(n, hint=_KEPT_HINT if key in stored else unkept) for key, n in empty.items())
+    notes += (replace(n, hint=_KEPT_HINT if key in stored else "") for key, n in empty.items())
     secrets = tuple(
         replace(secret, stored_key=secret.key)
         if secret.key in empty and secret.key in stored

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from dray.cluster.notices import Notice, NoticeKind
 from dray.errors import DrayError
-from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -24,9 +23,7 @@ async def list_unused_names(
         is_requested: This deployment asks for those names.
     """
     names = [name for service in project.services if (name := service.task.container_name)]
-    if not names or (stored and stored.has_compose_names):
-        return []
-    if is_requested and (await client.get_cluster_info()).wire_minor >= WireMinor.COMPOSE_NAMES:
+    if not names or is_requested or (stored and stored.has_compose_names):
         return []
     if stored is None:  # an imported project gets its names again after `dray down`
         with contextlib.suppress(DrayError):  # a deployer may not ask, and only gets the note

@@ -76,7 +76,6 @@ from dray.model import JOB_KINDS, ProjectSource, ProjectSpec, ServiceModeKind, S
 from dray.names import pre_start_name
 from dray.utils.concurrency import run_both
 from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange, SlotState
-from dray.wire_versions import WireMinor
 lazy from dray.deploy.images.previous_images import keep_images
 
 if TYPE_CHECKING:
@@ -184,7 +183,7 @@ class Deployment:
             if response.project is not None and not response.project.is_removing:
                 old_source, lasting = response.project.source, response.spec
         self.notices.recall(old_source)
-        await self._use_stored_secrets(client, lasting)
+        self._use_stored_secrets(lasting)
         resolving = resolve_local_mounts(
             client,
             self._output,
@@ -252,19 +251,13 @@ class Deployment:
             client, name, self._rebuilds, self._output.warn, names_new=names_new
         )
 
-    async def _use_stored_secrets(self, client: Client, deployed: ProjectSpec | None) -> None:
-        services, kind = self.select_services().project.services, NoticeKind.STORED_SECRET
+    def _use_stored_secrets(self, deployed: ProjectSpec | None) -> None:
+        services = self.select_services().project.services
         loaded, notes = use_stored_secrets(self.loaded, deployed, services)
-        if (
-            any(secret.stored_key for secret in loaded.project.secrets)
-            and (await client.get_cluster_info()).wire_minor < WireMinor.STORED_SECRETS
-        ):
-            loaded, notes = use_stored_secrets(self.loaded, deployed, services, is_supported=False)
-            kind = NoticeKind.EMPTIED_SECRET
         if loaded.refusals:
             raise _build_compose_error(loaded.refusals)
         self.loaded = loaded
-        self.notices.add(Notice(kind, note.path, str(note)) for note in notes)
+        self.notices.add(Notice(NoticeKind.STORED_SECRET, note.path, str(note)) for note in notes)
 
     def select_services(self) -> Loaded:
         """Return the project with the selected services and their builds; needs no cluster."""

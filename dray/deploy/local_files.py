@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import functools
 import os
 import stat
 from collections.abc import Callable, Collection, Sequence
@@ -44,12 +43,10 @@ from dray.deploy.directories.modes import (
 )
 from dray.deploy.directories.owners import settle_copy_owners
 from dray.deploy.trusted_ranges import check_trusted_ranges
-from dray.errors import DrayError, ErrorCode, Unimplemented, UsageError
+from dray.errors import DrayError, UsageError
 from dray.files import DiskFiles
 from dray.machine.local_addresses import parse_local_addresses
 from dray.model import LocalPlace
-from dray.views.text import join_truncated
-from dray.wire_versions import WireMinor
 lazy from dray.deploy.mount_notes import list_mount_notes
 
 if TYPE_CHECKING:
@@ -62,9 +59,7 @@ if TYPE_CHECKING:
     from dray.views import Node
 
 
-_NameFilter = Callable[[str], bool]
 _COPY_MODE_BITS = 0o555  # a copy is never writable
-_NODES_SHOWN_MAX = 5
 _SUBDIRECTORIES_MAX = 1000  # that are walked below one mounted directory
 
 
@@ -76,9 +71,8 @@ class _OutsideLinkError(_NotCopyableError):
     """A directory has a link that leads to no file inside it."""
 
 
-def read_mount_source(path: str, *, with_litter: bool = False) -> MountSource:
+def read_mount_source(path: str) -> MountSource:
     """Inspect a bind mount's local source, and read its files if they are small enough to copy."""
-    is_ignored: _NameFilter = (lambda _: False) if with_litter else is_litter
     try:
         mode = os.stat(path).st_mode
     except FileNotFoundError, NotADirectoryError:
@@ -98,10 +92,10 @@ def read_mount_source(path: str, *, with_litter: bool = False) -> MountSource:
     try:
         if kind is MountSourceKind.FILE:
             return MountSource(kind, {"": _read_file(path)})
-        if all(name in PLACEHOLDER_FILE_NAMES or is_ignored(name) for name in os.listdir(path)):
+        if all(name in PLACEHOLDER_FILE_NAMES or is_litter(name) for name in os.listdir(path)):
             kind = MountSourceKind.EMPTY_DIRECTORY
-        files = _read_directory(path, is_ignored)
-        return MountSource(kind, files, has_only_files=_has_only_files(path, is_ignored))
+        files = _read_directory(path)
+        return MountSource(kind, files, has_only_files=_has_only_files(path))
     except _NotCopyableError as error:
         is_small = isinstance(error, _OutsideLinkError) and _is_copyable_without_links(path)
         return MountSource(kind, not_copyable_reason=str(error), has_outside_links=is_small)
@@ -112,7 +106,7 @@ def read_mount_source(path: str, *, with_litter: bool = False) -> MountSource:
 def list_copyable_files(directory: str) -> tuple[str, ...] | None:
     """Return the relative paths of all files below a directory; None if it cannot be copied."""
     try:
-        return _list_files(directory, is_litter)
+        return _list_files(directory)
     except _NotCopyableError, OSError:  # the caller treats the directory as not copyable
         return None
 
@@ -132,18 +126,16 @@ def _read_file(path: str) -> LocalFile:
 
 def _is_copyable_without_links(directory: str) -> bool:
     try:
-        _read_directory(directory, is_litter, skips_links=True)
+        _read_directory(directory, skips_links=True)
     except _NotCopyableError, OSError:  # the caller already has a reason to report
         return False
     return True
 
 
-def _read_directory(
-    directory: str, is_ignored: _NameFilter, *, skips_links: bool = False
-) -> dict[str, LocalFile]:
+def _read_directory(directory: str, *, skips_links: bool = False) -> dict[str, LocalFile]:
     files: dict[str, LocalFile] = {}
     size_bytes = 0
-    for name in _list_files(directory, is_ignored, skips_links=skips_links):
+    for name in _list_files(directory, skips_links=skips_links):
         try:
             files[name] = _read_file(os.path.join(directory, name))
         except _NotCopyableError as error:
@@ -154,10 +146,10 @@ def _read_directory(
     return files
 
 
-def _has_only_files(directory: str, is_ignored: _NameFilter) -> bool:
+def _has_only_files(directory: str) -> bool:
     for parent, subdirectories, all_names in os.walk(directory):
-        subdirectories[:] = filterfalse(is_ignored, subdirectories)
-        names = list(filterfalse(is_ignored, all_names))
+        subdirectories[:] = filterfalse(is_litter, subdirectories)
+        names = list(filterfalse(is_litter, all_names))
         is_empty = parent != directory and not (names or subdirectories)
         if is_empty or any(os.path.islink(os.path.join(parent, name)) for name in names):
             return False
@@ -169,7 +161,7 @@ def _build_reader(
 ) -> Callable[[str], MountSource]:
     """Return how to read mount sources; without real modes, a copy keeps its deployed one."""
     if not (uniform_mode or umask):
-        return functools.partial(read_mount_source, with_litter=cluster.needs_verbatim_files)
+        return read_mount_source
     deployed_modes = {
         copy.source: copy.mode
         for service in (cluster.deployed_project.services if cluster.deployed_project else ())
@@ -193,9 +185,7 @@ def _build_reader(
     return read
 
 
-def _list_files(
-    directory: str, is_ignored: _NameFilter, *, skips_links: bool = False
-) -> tuple[str, ...]:
+def _list_files(directory: str, *, skips_links: bool = False) -> tuple[str, ...]:
     """List the files below a directory; a link counts if it leads to one of them.
 
     Any other link would lead elsewhere in a container, and a copy of its target could expose a
@@ -208,7 +198,7 @@ def _list_files(
         if count > _SUBDIRECTORIES_MAX:
             raise _NotCopyableError(f"has more than {_SUBDIRECTORIES_MAX:,} directories")
         with os.scandir(parent) as entries:
-            for entry in (entry for entry in entries if not is_ignored(entry.name)):
+            for entry in (entry for entry in entries if not is_litter(entry.name)):
                 name = os.path.relpath(entry.path, directory)
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(entry.path)
@@ -262,7 +252,7 @@ async def resolve_local_mounts(
     loaded = await asyncio.to_thread(
         _keep_imported_mounts, notices, loaded, files, deployed, services
     )
-    cluster = await _add_directory_facts(client, written.name, cluster, options, output)
+    cluster = await _add_directory_facts(client, written.name, cluster, options)
     cluster = _add_requested_places(cluster, written, files, options)
     from dray.deploy.directories.checkout import CheckoutDirectories
     from dray.deploy.directories.server_directories import check_server_directories
@@ -305,8 +295,6 @@ def _has_local_mounts(project: ProjectSpec, files: LocalMountSources) -> bool:
 
 def _check_modes(notices: NoticeLog, directory: str, cluster: ClusterFacts) -> tuple[int, int]:
     """Return a checkout's `uniform_mode` and strict umask, and say which modes are ignored."""
-    if cluster.needs_verbatim_files:
-        return 0, 0
     uniform_mode = find_uniform_mode(directory)
     umask = 0 if uniform_mode else find_strict_umask(directory)
     if uniform_mode and not cluster.is_only_this_host:
@@ -367,11 +355,7 @@ def _resolve(files: LocalMountSources, path: str) -> str:
 
 
 async def _add_directory_facts(
-    client: Client,
-    project: str,
-    cluster: ClusterFacts,
-    options: DeployOptions,
-    output: DeployOutput,
+    client: Client, project: str, cluster: ClusterFacts, options: DeployOptions
 ) -> ClusterFacts:
     is_takeover = options.existing_directory is not None
     deployed = cluster.deployed_project.volumes if cluster.deployed_project else ()
@@ -381,21 +365,12 @@ async def _add_directory_facts(
     is_dev = cluster.is_only_this_host and all(map(is_loopback, addresses))  # no node can join it
     if is_dev and not is_needed:
         return cluster
-    try:
-        response = await client.locate_directories(project)
-    except DrayError as error:
-        if error.code is ErrorCode.UNIMPLEMENTED and not is_needed:
-            return cluster
-        raise
-    if response.older_nodes and not is_needed:
-        names = join_truncated(response.older_nodes, _NODES_SHOWN_MAX)
-        output.warn(f"note: local directories are sent only after you upgrade {names}")
-        return cluster
+    response = await client.locate_directories(project)
     node = next(iter(cluster.local_node_identifiers), "")
     existing = options.existing_directory
     return dataclasses.replace(
         cluster,
-        server_node=(existing.node if existing else node) if response.has_mirrors else "",
+        server_node=existing.node if existing else node,
         server_path=existing.path if existing else "",
         is_only_this_host=is_dev and not is_takeover,
         has_directories=True,
@@ -419,10 +394,7 @@ async def fetch_cluster_facts(client: Client, deployed: ProjectSpec | None) -> C
 async def _is_tenant(client: Client) -> bool:
     from dray.views import Role
 
-    try:
-        users = (await client.list_users()).users  # only an admin gets more than itself
-    except Unimplemented:  # a release without users
-        return False
+    users = (await client.list_users()).users  # only an admin gets more than itself
     return [user.role for user in users] == [Role.TENANT]
 
 
@@ -486,14 +458,7 @@ def build_cluster_facts(
         for info in connected
         if info.boot_id == boot_id and (is_direct or info.advertise_address in addresses)
     )
-    is_upgraded = all(info.wire_minor >= WireMinor.PORTABLE_FILES for info in connected)
-    return ClusterFacts(
-        deployed,
-        next(local_nodes, ()),
-        has_one_node,
-        is_local,
-        needs_verbatim_files=not is_upgraded,
-    )
+    return ClusterFacts(deployed, next(local_nodes, ()), has_one_node, is_local)
 
 
 def _read_proc_file(name: str) -> str:

@@ -1,8 +1,8 @@
 """Collects the notices of a deployment, and reports those that are new to the cluster.
 
 A project's stored source has the digests of the notices that held at its last deployment. A notice
-is new if its digest is not among them. Without digests, as after an import or with an older
-scheduler, a notice is new unless the deployed project shows otherwise.
+is new if its digest is not among them. Without digests, as after an import or in a source that
+an earlier release stored, a notice is new unless the deployed project shows otherwise.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from dray.clock import Clock, SystemClock
 from dray.compose.changes.diff import diff_replication
 from dray.data.databases import find_database_mounts
 from dray.deploy.notes import ProtectedSources
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
+from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.model import JOB_KINDS, MountKind, ProjectSpec
 from dray.templates.swarm import could_expand_to, has_placeholders
 from dray.utils.polling import poll
@@ -35,7 +35,7 @@ async def check_existing_compose_volumes(client: Client, project: ProjectSpec) -
     """Refuse a new project whose services might start without data that is on this host.
 
     The cluster adopts the volumes that `docker compose` has left on its nodes. This covers a host
-    that is no node, and the schedulers of earlier releases.
+    that is no node.
 
     Single-node clusters and services that are pinned to a node are exempt.
 
@@ -108,9 +108,7 @@ async def check_protection(
         try:
             listed = (await client.list_replicated_volumes(project.name)).volumes
         except DrayError as error:
-            is_old = error.code is ErrorCode.UNIMPLEMENTED
-            cause = "the managers are too old for them" if is_old else error.message
-            return [f"the replicas of project {project.name} are not confirmed: {cause}"]
+            return [f"the replicas of project {project.name} are not confirmed: {error.message}"]
         volumes = {key: next((v for v in listed if v.volume == key), None) for key in keys}
         gaps = {key: gap for key, volume in volumes.items() if (gap := describe_gap(volume))}
         awaited = [volumes[key] for key in gaps if not lacks_only_a_node(volumes[key])]

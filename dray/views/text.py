@@ -207,7 +207,7 @@ def mask_change(change: SpecChange) -> tuple[str, str]:
     from dray.utils.secret_text import HIDDEN, hide_value  # its patterns would slow every start
 
     before, after = change.masked_before, change.masked_after
-    if not (before or after):  # a scheduler of an earlier release masks nothing
+    if not (before or after):  # the scheduler masks only the values of some fields
         named = _NAMED_VALUE_PATH.search(change.path)
         name = named[1] if named else ""
         before, after = hide_value(name, change.before), hide_value(name, change.after)

@@ -7,7 +7,6 @@ import argparse
 from dray.cli.base.arguments import parse_duration_s
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.errors import FailedPrecondition
 
 EXAMPLES = {
     "dray cluster failover-delay --delay 30s": "wait 30 s before replacing a lost node's tasks",
@@ -46,11 +45,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         ).cluster
     assert cluster is not None, "every response names the cluster"
     print(f"failover delay: {format_duration(cluster.failover_delay_s)}", file=context.out)
-    if args.zone_delay is not None and cluster.zone_failover_delay_s is None:
-        raise FailedPrecondition(
-            "the zone delay was not set: this manager's release has none",
-            hint="upgrade all managers first",
-        )
     zone_delay_s = cluster.choose_failover_delay_s(None, is_zone_cut_off=True)
     print(f"for a zone that is cut off: {format_duration(zone_delay_s)}", file=context.out)
     return ExitCode.CONVERGED

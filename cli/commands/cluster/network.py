@@ -81,20 +81,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _switch_ipv6(client: Client, state: str | None) -> str:
-    """Switch IPv6 "on" or "off", or leave it; return the cluster's IPv6 range.
-
-    Raises:
-        FailedPrecondition: The leader ignored the request.
-    """
+    """Switch IPv6 "on" or "off", or leave it; return the cluster's IPv6 range."""
     if state is None:
         cluster = (await client.get_cluster_info()).cluster
     else:
         cluster = (await client.update_cluster(ipv6=state == "on")).cluster
     assert cluster is not None, "every response names the cluster"
-    if state is not None and bool(cluster.range6_cidr) != (state == "on"):
-        raise FailedPrecondition(
-            "the leader's release cannot switch IPv6", hint="upgrade the managers first"
-        )
     return cluster.range6_cidr
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from dray.cli.base.arguments import add_format_flag, add_timeout_flag, parse_duration_s
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.errors import DrayError, ErrorCode
+from dray.errors import DrayError
 
 if TYPE_CHECKING:
     from dray.cli.views.data_protection import ProtectionView
@@ -95,12 +95,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.client import Write
 
     change = _read_change(args)
-    try:
-        view = context.call(lambda client: _fetch_view(client, args.project_name, change))
-    except DrayError as error:
-        if error.code is ErrorCode.UNIMPLEMENTED:
-            error.hint = "upgrade all managers"
-        raise
+    view = context.call(lambda client: _fetch_view(client, args.project_name, change))
     if not context.is_table or view.reply.data:
         context.print_result(view)
     notes_stream = context.out if context.is_table else context.err

@@ -7,7 +7,6 @@ import argparse
 from dray.cli.base.arguments import add_format_flag
 from dray.cli.base.context import Context, print_wrapped
 from dray.cli.base.exit_status import ExitCode
-from dray.errors import DrayError, ErrorCode
 
 EXAMPLES = {
     "dray cluster risks": "list the single points of failure",
@@ -33,12 +32,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the risks."""
     from dray.cli.views.risks import RisksView
 
-    try:
-        reply = context.call(lambda client: client.list_risks(args.project_name or ""))
-    except DrayError as error:
-        if error.code is ErrorCode.UNIMPLEMENTED:
-            error.hint = "upgrade all managers"
-        raise
+    reply = context.call(lambda client: client.list_risks(args.project_name or ""))
     view = RisksView(reply, args.all)
     if not context.is_table or view.table().rows:
         context.print_result(view)

@@ -109,11 +109,6 @@ async def create_token(
         certificate, kind, user=user, node=node, ttl_s=ttl_s, uses_max=uses_max
     )
     assert reply.token is not None, "a token without what is kept of it"
-    if node and reply.token.node_id is None:  # an older scheduler: it would admit any host
-        await client.remove_token(reply.token.token_id)
-        raise FailedPrecondition(
-            "this scheduler cannot create a token for one node", hint="upgrade all managers"
-        )
     text = pin_ca(token, reply.authority).text
     address = await _find_reachable_scheduler_address(client, hosts)
     # The user may be outside the cluster's network, and that manager may be lost by then.

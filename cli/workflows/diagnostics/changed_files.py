@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from dray.cluster.changed_files import PREVIEW_TIMEOUT_S, describe_discarded_files
-from dray.errors import DrayError, Unimplemented
+from dray.errors import DrayError
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -68,8 +68,6 @@ async def _list_warnings(
             try:
                 async with asyncio.timeout(_TIMEOUT_S):
                     replicas.extend((await preview).replicas)
-            except Unimplemented:
-                problems.add("a manager runs an older release")
             except DrayError as error:
                 problems.add(error.message)
             except TimeoutError:

@@ -35,7 +35,7 @@ def print_lines(
 
 
 async def fetch_failures(client: Client, project: str, services: Sequence[str]) -> list[Problem]:
-    """Return the main problem of the first services; an older scheduler reports none."""
+    """Return the main problem of the first services."""
     from dray.deploy.waiting import FETCH_TIMEOUT_S, LOG_TAIL_LINES, SERVICES_SHOWN_MAX
 
     async def fetch(service: str) -> Sequence[Problem]:

@@ -13,7 +13,7 @@ from dray.client import Client
 from dray.clock import SystemClock
 from dray.cluster.certificates import RENEWAL_HOSTS_MAX, is_acme_issuer
 from dray.cluster.ingress import Acme, is_staging
-from dray.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unimplemented
+from dray.errors import DeadlineExceeded, FailedPrecondition, NotFound
 from dray.views import CertificateStatus, GetIngressResponse
 from dray.views.text import pluralize
 
@@ -117,14 +117,5 @@ async def _report_outcomes(
 
 
 def _index_certificates(ingress: GetIngressResponse) -> dict[str, CertificateStatus]:
-    """Return the certificates by host name.
-
-    Raises:
-        Unimplemented: The leader does not report them.
-    """
-    if not ingress.certificates and any(route.issuer for route in ingress.routes):
-        raise Unimplemented(
-            "the leader runs a version of dray that cannot renew certificates on request",
-            hint="upgrade the managers",
-        )
+    """Return the certificates by host name."""
     return {status.host: status for status in ingress.certificates}

@@ -64,14 +64,12 @@ class RegisteredNode:
             ).unmovable_tasks_warning
         return ""
 
-    async def check_data(self) -> bool:
-        """Have the scheduler refuse if data would stay behind; return whether it has checked."""
+    async def check_data(self) -> None:
+        """Have the scheduler refuse if data would stay behind."""
         with _SuppressIfRemoved():
-            reply = await self._client.remove_node(
+            await self._client.remove_node(
                 self._node_id, Write(dry_run=True), force=True, keep_data=True, assume_drain=True
             )
-            return reply.is_data_checked
-        return True
 
     async def drain(self) -> None:
         """Let the cluster move the tasks away."""

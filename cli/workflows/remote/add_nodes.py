@@ -348,8 +348,6 @@ class _Addition:
     async def _join(self, host: Host) -> None:
         args, destination = self._args, host.session.destination
         arguments = [*self._cluster.list_join_arguments(args), f"--name={self._get_name(host)}"]
-        if host.bundle is None:  # it may run a release that takes only one address
-            arguments[0] = str(self._cluster.managers[0])
         if args.advertise:
             arguments.append(f"--advertise={args.advertise}")
         token = self._tokens[destination].secret_text

@@ -27,8 +27,6 @@ from dray.errors import (
     FailedPrecondition,
     InvalidRequest,
     NotFound,
-    PermissionDenied,
-    Unimplemented,
     UsageError,
 )
 
@@ -165,7 +163,7 @@ async def _fetch_or_make(
             return await _download_from_cluster(
                 cluster, architecture, scratch / architecture, workspace
             )
-        except (NotFound, PermissionDenied, Unimplemented) as error:  # the last two: older releases
+        except NotFound as error:
             if own_version != cluster.version:
                 raise NotFound(
                     f"the cluster cannot provide {name}, and this command is dray {own_version}",

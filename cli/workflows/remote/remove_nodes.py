@@ -34,7 +34,6 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.host.leaving import wait_until_drained
 from dray.model import NodeCondition
 from dray.views import Node
-from dray.views.text import join_truncated
 
 _NAMES_SHOWN_MAX: Final = 3
 
@@ -79,12 +78,9 @@ async def _remove_node(
     must_drain = node.condition is NodeCondition.READY and not args.force
     # The user's right and the quorum, before a task stops; without a drain, all rules of removal.
     await client.remove_node(node_id, Write(dry_run=True), force=must_drain or args.force)
-    is_scheduler_old = must_drain and not await registration.check_data()
-    if is_scheduler_old:
-        replicated = (await client.list_replicated_volumes()).volumes
-        await _check_volumes(client, name, {f"{v.project}/{v.volume}" for v in replicated})
     if must_drain:
-        problems = await predict_drain_problems(client, node_id, is_scheduler_old=is_scheduler_old)
+        await registration.check_data()
+        problems = await predict_drain_problems(client, node_id)
         if stuck := problems.unmovable_tasks_warning:
             raise FailedPrecondition(f"node {name}: {stuck}", hint="--force removes it anyway")
         if left_behind := problems.data_left_behind_warning:
@@ -101,8 +97,6 @@ async def _remove_node(
     try:
         if must_drain:
             await wait_until_drained(registration, args.timeout, report)
-        if is_scheduler_old:
-            await _check_volumes(client, name, set())
         await setup.run(host, "mark_leaving", node.record.cluster_id)
         for warning in await registration.remove(keep_data=not args.force):
             report(f"warning: {warning}")
@@ -110,18 +104,6 @@ async def _remove_node(
         if must_drain:
             report(f"to keep the node, end its drain: dray node activate {name}")
         raise
-
-
-async def _check_volumes(client: Client, name: str, moving: set[str]) -> None:
-    """Refuse while a node has a volume's current copy; schedulers up to 8eed1854 do not."""
-    volumes = (await client.list_storage(name)).volumes
-    current = {f"{v.project}/{v.key}" for v in volumes if v.generation and not v.is_stale}
-    if staying := sorted(current - moving):
-        raise FailedPrecondition(
-            f"node {name} has the data of {join_truncated(staying, _NAMES_SHOWN_MAX)}",
-            hint="use `dray volume move` or `dray volume rm` first; with --force the data stays "
-            "on the host, but the cluster loses it",
-        )
 
 
 async def _close_ports_of_others(

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dray.cli.base.context import Context
 from dray.cli.base.targets import read_variables
 from dray.cli.workflows.run.preparation import PreparedRun
-from dray.errors import NotFound, Unimplemented, UsageError
+from dray.errors import NotFound, UsageError
 from dray.model import GLOBAL_KINDS, JOB_KINDS, string_map
 from dray.views import RunOptions
 
@@ -76,11 +76,7 @@ def _should_attach(args: argparse.Namespace, context: Context, run: PreparedRun)
     is_asked, is_piped = args.interactive or args.tty, not args.no_stdin and _is_input_redirected()
     mode = run.spec.mode
     is_job = mode.kind in JOB_KINDS and not (args.command or args.entrypoint or is_asked)
-    if not run.can_attach:
-        obstacle = "a node or a scheduler is of an older release"
-        if is_asked or (is_piped and (args.no_tty or _has_unread_input())):
-            raise Unimplemented(f"cannot attach: {obstacle}", hint="upgrade, or use `dray exec`")
-    elif is_job and (mode.kind in GLOBAL_KINDS or mode.replicas > 1):
+    if is_job and (mode.kind in GLOBAL_KINDS or mode.replicas > 1):
         obstacle = "the job has several containers"
     elif is_job and run.spec.dray.schedule and not args.no_tty:
         obstacle = "a scheduled job reads it only with -i"

@@ -10,17 +10,14 @@ from typing import TYPE_CHECKING
 from dray.cli.base.arguments import has_compose_meaning, select_files
 from dray.cli.base.context import Context
 from dray.cli.base.targets import parse_target
-from dray.errors import InvalidCompose, NotFound, Unimplemented, UsageError
-from dray.model import DependencyCondition, NodeCondition, ProjectSource, ServiceSpec
-from dray.utils.concurrency import run_both
+from dray.errors import InvalidCompose, NotFound, UsageError
+from dray.model import DependencyCondition, ProjectSource, ServiceSpec
 from dray.views import ChangeKind
-from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.cli.workflows.compose.connection import Connection
     from dray.client import Client
     from dray.deploy.run_deployment import RunDeployment
-    from dray.views import GetProjectResponse
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +34,6 @@ class PreparedRun:
     """A service that is ready to be run.
 
     Attributes:
-        can_attach: No part of the cluster is too old for that.
         is_from_files: Otherwise `spec` is the deployed service.
         dependencies: The required ones, also indirect ones.
         is_tied_here: It mounts a path of this host, and can run on no other node.
@@ -45,7 +41,6 @@ class PreparedRun:
 
     project: str
     spec: ServiceSpec
-    can_attach: bool = True
     is_from_files: bool = False
     dependencies: tuple[AwaitedDependency, ...] = ()
     is_tied_here: bool = False
@@ -53,7 +48,6 @@ class PreparedRun:
 
 @dataclass(frozen=True, slots=True)
 class _Deployed:
-    is_upgraded: bool
     service: ServiceSpec | None = None
     source: ProjectSource | None = None
 
@@ -80,9 +74,7 @@ def prepare_run(args: argparse.Namespace, context: Context, connection: Connecti
     else:
         project = deployment.loaded.project.name
     deployed = connection.call(partial(_fetch_deployed, project=project, name=name))
-    if not deployed.is_upgraded:
-        _check_older_cluster(args, context, needs_files=needs_files, has_files=bool(deployment))
-    elif deployment is not None:
+    if deployment is not None:
         difference = deployment.compare_source(deployed.source)
         is_chosen = needs_files or args.files or args.env_files or deployed.service is None
         is_chosen = is_chosen or has_compose_meaning(args)
@@ -96,17 +88,7 @@ def prepare_run(args: argparse.Namespace, context: Context, connection: Connecti
     if deployed.service is None:
         cause = f"; {problem.message}" if problem else ""
         raise NotFound(f"{project}/{name} is not deployed{cause}", hint="see `dray ps`")
-    return PreparedRun(project, deployed.service, deployed.is_upgraded)
-
-
-def _check_older_cluster(
-    args: argparse.Namespace, context: Context, *, needs_files: bool, has_files: bool
-) -> None:
-    text = "a node or a scheduler is of an older release"
-    if needs_files or args.labels or args.service_ports or args.use_aliases:
-        raise Unimplemented(f"{text}, which lacks these flags", hint="see `dray cluster upgrade`")
-    if has_files:
-        context.warn(f"warning: {text}, so the service runs as deployed")
+    return PreparedRun(project, deployed.service)
 
 
 def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
@@ -134,25 +116,14 @@ def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
 
 
 async def _fetch_deployed(client: Client, project: str, name: str) -> _Deployed:
-    is_upgraded, response = await run_both(_can_all_attach(client), _fetch_project(client, project))
-    if response and response.spec and response.project and not response.project.is_removing:
-        service = next((spec for spec in response.spec.services if spec.name == name), None)
-        return _Deployed(is_upgraded, service, response.project.source)
-    return _Deployed(is_upgraded)
-
-
-async def _can_all_attach(client: Client) -> bool:
-    listed, info = await run_both(client.list_nodes(), client.get_cluster_info())
-    ready = (node.info for node in listed.nodes if node.condition is NodeCondition.READY)
-    minors = [info.wire_minor, *(node.wire_minor for node in ready if node)]
-    return all(minor >= WireMinor.ATTACH for minor in minors if minor)  # 0: not known
-
-
-async def _fetch_project(client: Client, project: str) -> GetProjectResponse | None:
     try:
-        return await client.get_project(project, with_environment=False)
+        response = await client.get_project(project, with_environment=False)
     except NotFound:
-        return None
+        return _Deployed()
+    if response.spec and response.project and not response.project.is_removing:
+        service = next((spec for spec in response.spec.services if spec.name == name), None)
+        return _Deployed(service, response.project.source)
+    return _Deployed()
 
 
 def _deploy_dependencies(

@@ -8,7 +8,6 @@ from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.terminal.status_line import StatusLine
-from dray.cluster import older_wording
 from dray.errors import FailedPrecondition
 from dray.model import AttemptState, DependencyCondition, Health
 from dray.utils.timeouts import cancel_and_wait
@@ -87,12 +86,11 @@ async def wait_for_state(
 
 
 def _check_may_start(run: PreparedRun, task: Task, failure: str) -> None:
-    is_waiting = older_wording.is_queued(task.reason) if task.is_queued is None else task.is_queued
-    if failure and is_waiting:
+    if failure and task.is_queued:
         raise FailedPrecondition(
             f"a dependency has failed: {failure}", hint="see `dray logs`, or add --no-deps"
         )
-    if run.is_tied_here and not is_waiting:
+    if run.is_tied_here and not task.is_queued:
         raise FailedPrecondition(
             f"the run mounts a path of this host, where it cannot start: {task.reason}",
             hint="add `:ro` to send a copy, or use standard input and output",

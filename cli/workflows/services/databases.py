@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.terminal.confirm import ask_yes_no
-from dray.cluster import older_wording
 from dray.cluster.database_losses import describe_database_loss, describe_unknown_loss
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
 from dray.views import DatabaseLoss
@@ -43,8 +42,7 @@ async def confirm_deleted_databases(
     except TimeoutError:
         problem = f"the cluster did not respond within {_PREVIEW_TIMEOUT_S:g} s"
     else:
-        older = older_wording.parse_database_losses(reply.header.warnings)
-        losses = reply.database_losses or [DatabaseLoss(*fields) for fields in older]
+        losses = reply.database_losses
         if reply.header.is_observed is False:  # only the leader has the nodes' reports
             problem = "there is no leader"
     for loss in losses:

@@ -11,7 +11,7 @@ from dray.cli.workflows.services.selection import fetch_services
 from dray.cli.workflows.storage.cleanup import fetch_needed_images
 from dray.cli.workflows.storage.inventory import fetch_inventory
 from dray.deploy.images.docker_client import has_docker_command, untag_image
-from dray.errors import DrayError, ErrorCode, FailedPrecondition
+from dray.errors import FailedPrecondition
 from dray.images import full_name, is_sent, repository_of
 from dray.views import StorageRemoval
 
@@ -87,12 +87,7 @@ def remove_images(context: Context, project: str, images: ServiceImages) -> Exit
 
 async def _forget_tags(client: Client, project: str, images: ServiceImages) -> None:
     """Have the next `up` pull what the tags name then, as it does once Compose has lost them."""
-    try:
-        pins = (await client.list_tag_pins(project)).pins
-    except DrayError as error:
-        if error.code is not ErrorCode.UNIMPLEMENTED:  # an older cluster forgets them by itself
-            raise
-        return
+    pins = (await client.list_tag_pins(project)).pins
     if tags := {pin.tag for pin in pins if images.includes(pin.tag)}:
         await client.set_tag_pins(project, dict.fromkeys(tags, ""))
 

@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.exit_status import ExitCode
-from dray.errors import NotFound, Unimplemented
-from dray.wire_versions import WireMinor
+from dray.errors import NotFound
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -23,16 +22,12 @@ async def remove_services(
     """Remove some services of a project; the rest of it stays.
 
     Raises:
-        DrayError: There is none of that name, or the schedulers cannot do it yet.
+        DrayError: There is none of that name.
     """
     from dray.client import Write
     from dray.model import ProjectSpec
 
     write = write or Write()
-    if (await client.get_cluster_info()).wire_minor < WireMinor.PARTIAL_APPLY:
-        raise Unimplemented(
-            "the cluster's schedulers are older than this command", hint="upgrade them first"
-        )
     listed = (await client.list_services(project)).services
     runs_by_service = {service.record.spec.name: service.record.spec.dray.run for service in listed}
     if missing := [name for name in services if name not in runs_by_service]:

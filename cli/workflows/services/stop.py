@@ -21,8 +21,7 @@ from dray.cli.workflows.services.selection import (
     note_discarded_files,
     select_services,
 )
-from dray.cluster import older_wording
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
+from dray.errors import NotFound
 
 if TYPE_CHECKING:
     from dray.cli.views.changes import ChangesView
@@ -70,7 +69,7 @@ async def stop_services(
             await confirm_deleted_databases(context, dry_run)
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)
         hooks = await HookWatch.begin(client, project)
-        view = await _scale_to_zero(client, context, project, stoppable, write)
+        view = await _scale_to_zero(client, project, stoppable, write)
         running = [spec for spec in stoppable.values() if not spec.is_stopped]
         if not (names or has_compose_meaning(args)):
             warn_about_unselected(context, "stop", list_unselected(local, running))
@@ -131,7 +130,7 @@ def _select_stoppable(
 
 
 async def _scale_to_zero(
-    client: Client, context: Context, project: str, specs: Mapping[str, ServiceSpec], write: Write
+    client: Client, project: str, specs: Mapping[str, ServiceSpec], write: Write
 ) -> ChangesView | None:
     """Stop services and suspend schedules in one write; None: all are stopped already."""
     from dray.cli.views.changes import ChangesView
@@ -139,16 +138,7 @@ async def _scale_to_zero(
     replicas = {name: 0 for name, spec in specs.items() if not spec.is_stopped}
     if not replicas:
         return None
-    try:
-        reply = await client.scale_services(project, replicas, write, is_stop=True)
-    except FailedPrecondition as error:
-        others = {name: specs[name] for name in replicas if not specs[name].dray.schedule}
-        has_schedules = len(others) < len(replicas)
-        if not (has_schedules and older_wording.refuses_to_suspend_schedules(error.message)):
-            raise
-        for name in sorted(replicas.keys() - others.keys()):
-            context.warn(f"{name} keeps its schedule: upgrade the managers to suspend it")
-        return await _scale_to_zero(client, context, project, others, write)
+    reply = await client.scale_services(project, replicas, write, is_stop=True)
     return ChangesView(project, reply.revision, reply.services)
 
 
@@ -194,14 +184,10 @@ async def _list_scheduled_runs(
 
 
 async def _list_jobs(client: Client, project: str) -> tuple[Job, ...]:
-
     try:
         return (await client.list_jobs(project)).jobs
-    except DrayError as error:
-        # The scheduler is of an older release, or the project is not deployed.
-        if error.code in (ErrorCode.UNIMPLEMENTED, ErrorCode.NOT_FOUND):
-            return ()
-        raise
+    except NotFound:  # the project is not deployed
+        return ()
 
 
 def _active_runs(job: Job) -> list[Run]:

@@ -16,16 +16,15 @@ from dray.cli.workflows.storage.inventory import (
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.directories import is_directory_key
 from dray.cluster.revisions import list_protected_revisions
-from dray.cluster.volume_selection import list_unselected_volumes
-from dray.errors import DrayError, ErrorCode, NotFound
+from dray.errors import DrayError, NotFound
 from dray.images import is_sent
-from dray.views import RolloutState, StorageRemoval, TearDownProjectResponse
+from dray.views import RolloutState, StorageRemoval
 from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
     from dray.cli.core.storage_pruning import NodePrunePlan
-    from dray.client import Client, Write
-    from dray.views import Service, ServiceSelection, Task
+    from dray.client import Client
+    from dray.views import Service, Task
 
 
 _NAMES_SHOWN_MAX: Final = 10
@@ -72,28 +71,6 @@ async def find_unreachable_holders(
     except DrayError:  # the removal goes on, and reports that not all volumes were checked
         return set()
     return {node.record.name for node in nodes} - inventory.storage_by_node.keys()
-
-
-async def tear_down(
-    client: Client, project: str, selection: ServiceSelection, write: Write
-) -> TearDownProjectResponse:
-    """Remove a project with its selected volumes; an older leader is told which ones to keep."""
-    try:
-        return await client.tear_down_project(project, selection, write)
-    except DrayError as error:
-        if error.code is not ErrorCode.UNIMPLEMENTED:
-            raise
-    spec = (await client.get_project(project, with_environment=False)).spec
-    assert spec is not None
-    inventory = await try_fetch_inventory(client)
-    volumes = (volume for node in inventory.storage_by_node.values() for volume in node.volumes)
-    stored = {volume.key for volume in volumes if volume.project == project}
-    is_complete = not inventory.skipped_node_messages
-    kept = list_unselected_volumes(spec, selection, stored, is_complete=is_complete)
-    reply = await client.remove_project(project, write, remove_volumes=True, keep_volumes=kept)
-    return TearDownProjectResponse(
-        reply.header, reply.tasks, reply.volumes, unselected_volumes=kept
-    )
 
 
 async def note_kept_anonymous_volumes(

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.exit_status import ExitCode
-from dray.errors import DrayError, ErrorCode, UsageError
+from dray.errors import DrayError, PermissionDenied, UsageError
 from dray.model import NodeCondition
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ async def _fetch_recorded_storage(client: Client, node: str) -> StorageAnswer | 
     try:
         async with asyncio.timeout(_RECORDS_TIMEOUT_S):
             recorded = await client.list_storage(node, from_records=True)
-    except DrayError, TimeoutError:  # no leader, or an earlier release that asks the node
+    except DrayError, TimeoutError:  # there is no leader
         return None
     return recorded if recorded.volumes or recorded.directories else None
 
@@ -112,7 +112,7 @@ def report_skipped_nodes(
 
 async def fetch_protected_volumes(client: Client, project: str) -> Sequence[ProtectedVolume]:
     """Return the volumes with a backup policy."""
-    response = await _unless_unsupported(client.list_protected_volumes(project))
+    response = await _unless_denied(client.list_protected_volumes(project))
     return response.volumes if response else ()
 
 
@@ -120,16 +120,13 @@ async def fetch_replicated_volumes(
     client: Client, project: str
 ) -> tuple[Sequence[ReplicatedVolume], bool]:
     """Return the replicated volumes, and whether a leader has reported their replicas' ages."""
-    response = await _unless_unsupported(client.list_replicated_volumes(project))
+    response = await _unless_denied(client.list_replicated_volumes(project))
     return (response.volumes, response.header.is_observed) if response else ((), False)
 
 
-async def _unless_unsupported[T](call: Awaitable[T]) -> T | None:
-    """Return a call's response; None from managers of an earlier release."""
+async def _unless_denied[T](call: Awaitable[T]) -> T | None:
+    """Return a call's response; None if the user may not ask."""
     try:
         return await call
-    except DrayError as error:
-        # A tenant gets an empty list of another project's volumes, not an error.
-        if error.code not in (ErrorCode.UNIMPLEMENTED, ErrorCode.PERMISSION_DENIED):
-            raise
+    except PermissionDenied:  # a tenant gets an empty list of another project's volumes
         return None

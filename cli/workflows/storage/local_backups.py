@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest, UsageError
+from dray.errors import FailedPrecondition, InvalidRequest, PeerMisbehaved, UsageError
 from dray.views import CopyOptions, TaskTarget, VolumeTarget
 from dray.volume_archive.entries import (
     MANIFEST_HEADER,
@@ -51,27 +51,6 @@ def verify_backup_file(path: Path) -> BackupInfo:
             f"{path} is not a complete archive of a volume: {error.message}",
             hint="nothing was changed; use another backup",
         ) from error
-
-
-async def check_node_supports_manifests(client: Client, volume: VolumeTarget) -> None:
-    """Check that a node can read and replace a volume exactly; it need not exist there.
-
-    Raises:
-        FailedPrecondition: It cannot. Earlier releases empty a volume before they restore it.
-    """
-    head = b""
-    try:
-        async with contextlib.aclosing(
-            client.copy_from_task(_manifest_copy_options(volume))
-        ) as pieces:
-            async for piece in pieces:
-                head += piece
-                if len(head) > len(MANIFEST_HEADER):
-                    break
-    except DrayError as error:
-        if error.code is not ErrorCode.NOT_FOUND:
-            raise
-    _check_manifest_header(head, volume)
 
 
 async def back_up_volume(
@@ -127,7 +106,7 @@ async def _verify_backup(
 
 
 async def restore_volume(client: Client, volume: VolumeTarget, path: Path) -> None:
-    """Replace an unused volume's content from a file; needs `check_node_supports_manifests`.
+    """Replace an unused volume's content from a file.
 
     Raises:
         DrayError: The volume has its old content, or all of the new if the response was lost.
@@ -149,17 +128,9 @@ async def _download_to_file(client: Client, options: CopyOptions, file: IO[bytes
 
 def _read_manifest(manifest: IO[bytes], volume: VolumeTarget) -> Iterator[FileEntry]:
     manifest.seek(0)
-    _check_manifest_header(manifest.read(len(MANIFEST_HEADER)), volume)
+    if manifest.read(len(MANIFEST_HEADER)) != MANIFEST_HEADER:
+        raise PeerMisbehaved(f"{volume.node} sent no list of the files of {volume.name}")
     yield from map(FileEntry.decode, manifest)
-
-
-def _check_manifest_header(head: bytes, volume: VolumeTarget) -> None:
-    if not head.startswith(MANIFEST_HEADER):
-        raise FailedPrecondition(
-            f"{volume.node} or a manager runs an earlier release of dray, which cannot verify a "
-            "copy of a volume",
-            hint=f"upgrade the managers and {volume.node} first",
-        )
 
 
 def _archive_copy_options(volume: VolumeTarget) -> CopyOptions:
@@ -182,7 +153,7 @@ class BackupInfo:
     Attributes:
         content_bytes: The size of its files.
         has_full_metadata: It has all metadata; otherwise it has what the engine's archives hold.
-        has_checksum: Its checksum matches; earlier releases wrote none.
+        has_checksum: Its checksum matches; a backup file of an earlier release has none.
         sha256: The digest of its bytes, without the checksum.
     """
 

@@ -35,7 +35,6 @@ from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.names import index_resource_names
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ProjectSpec, SecretSpec
-from dray.wire_versions import WireMinor
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -177,7 +176,6 @@ async def apply_plan(
     swarm = SwarmServices(engine, clock, timeout_s)
     try:
         async with cluster.client() as client:
-            await _check_nodes_support_port_takeover(client)
             await Migrator(swarm, client, context, clock, timeout_s).copy_node_settings(plan)
         for step in steps:
             projects = tuple(stack.project for stack in step)
@@ -189,15 +187,6 @@ async def apply_plan(
             yield CompletedMigrationStep(projects, pause_s)
     finally:
         await cluster.close()
-
-
-async def _check_nodes_support_port_takeover(client: Client) -> None:
-    """Refuse nodes that would not understand how ports are taken over."""
-    for node in (await client.list_nodes()).nodes:
-        if node.info is not None and node.info.wire_minor < WireMinor.PORT_TAKEOVER:
-            raise FailedPrecondition(
-                f"{node.record.name} has an older release of dray", hint="upgrade it first"
-            )
 
 
 async def _import_secrets(

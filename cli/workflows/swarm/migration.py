@@ -22,7 +22,6 @@ from dray.cli.workflows.swarm.core.plan import (
 )
 from dray.cli.workflows.swarm.output_directory import freeze_stack_files, load_stack
 from dray.client import Write
-from dray.cluster import older_wording
 from dray.compose import Loaded
 from dray.deploy.removed import wait_until_project_gone
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
@@ -280,9 +279,7 @@ class Migrator:
                 f"{node.record.name}: {fault.message}"
                 for node in nodes
                 for fault in node.faults
-                if names.intersection(
-                    fault.unpublished or dict(older_wording.parse_unpublished(fault.message))
-                )
+                if names.intersection(fault.unpublished)
             ]
             if not conflicts:
                 return

@@ -80,9 +80,14 @@ async def resolve_local_paths(
     """Return a project with the files of its node; `checkout` is None if it was loaded there."""
     mapping = _NodePaths(loaded, checkout or running.directory, running.directory, node_files)
     this_node = (await fetch_cluster_facts(client, None)).local_node_identifiers
-    cluster = ClusterFacts(None, this_node, has_directories=True, is_takeover=True)
-    if (await client.locate_directories(loaded.project.name)).has_mirrors:
-        cluster = replace(cluster, server_node=running.node, server_path=mapping.there)
+    cluster = ClusterFacts(
+        None,
+        this_node,
+        has_directories=True,
+        is_takeover=True,
+        server_node=running.node,
+        server_path=mapping.there,
+    )
     plan, project = await asyncio.to_thread(mapping.plan, cluster, output)
     await inspect_server_directories(client, project.name, list(plan.server_directories.values()))
     options = DeployOptions(existing_directory=ExistingDirectory(running.node, mapping.there))

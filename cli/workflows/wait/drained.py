@@ -7,12 +7,11 @@ from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.base.exit_status import ExitCode
-from dray.cluster import older_wording
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.data.catalogue import is_disposable_path
-from dray.errors import DrayError, ErrorCode, PermissionDenied
+from dray.errors import DrayError, PermissionDenied
 from dray.model import Availability, NodeCondition, SlotKey
-from dray.views import CheckDrainResponse, PlannedActionKind, SlotState, UpdateNodeResponse
+from dray.views import CheckDrainResponse, PlannedActionKind, SlotState
 from dray.views.text import describe_risk, join_truncated
 
 if TYPE_CHECKING:
@@ -40,16 +39,13 @@ class DrainProblems(NamedTuple):
     data_left_behind_warning: str = ""
 
 
-async def predict_drain_problems(
-    client: Client, node: str, *, is_scheduler_old: bool = False
-) -> DrainProblems:
+async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
     """Return the problems of a drain of a node that begins now.
 
     Call this before the drain: once tasks are moving, they cannot be told from those that stay.
 
     Args:
         node: The node's name or id.
-        is_scheduler_old: It does not say which anonymous volumes have files, so all count.
     """
     from dray.client import Write
 
@@ -82,16 +78,11 @@ async def predict_drain_problems(
     is_ready = existing.condition is NodeCondition.READY
     try:
         with_data = moving & await _slots_with_anonymous_volumes(client, node) if moving else set()
-        has_files = is_scheduler_old or leaves_anonymous_data(plan)
+        has_files = plan.leaves_anonymous_data
         left_behind = _describe_data_left_behind(with_data) if with_data and has_files else ""
     except DrayError, TimeoutError:
         left_behind = _VOLUMES_UNKNOWN_WARNING if is_ready else ""  # else its tasks move anyway
     return DrainProblems(_describe_unmovable_tasks(staying) if staying else "", left_behind)
-
-
-def leaves_anonymous_data(reply: UpdateNodeResponse) -> bool:
-    """Return whether a drain's response warns of the files of anonymous volumes."""
-    return reply.leaves_anonymous_data or older_wording.leaves_anonymous_data(reply.header.warnings)
 
 
 async def _slots_with_anonymous_volumes(client: Client, node: str) -> set[SlotKey]:
@@ -186,8 +177,6 @@ async def _check_drain(client: Client, nodes: Sequence[str]) -> CheckDrainRespon
     try:
         return await client.check_drain(nodes)
     except DrayError as error:
-        if error.code is ErrorCode.UNIMPLEMENTED:
-            error.hint = "--wait needs a newer release on all managers; the node stays drained"
         if not error.retryable:
             raise
         return CheckDrainResponse(is_drained=True, waits=(error.message,))

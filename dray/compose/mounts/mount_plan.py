@@ -52,19 +52,15 @@ class ClusterFacts:
             none.
         has_one_node: The cluster has at most one node.
         is_only_this_host: The cluster is this host alone, as with `dray dev`: files are not copied.
-        has_directories: Local paths may become volumes and trees; not with `dray dev`, nor while a
-            scheduler or a node runs an earlier release.
+        has_directories: Local paths may become volumes and trees; not with `dray dev`.
         stored_volumes: Docker's names of the project's volumes that have a node.
         is_tenant: The caller may use no path of a node.
         is_takeover: The project starts on the directories of a Compose project on a node.
         node_paths: Local paths at which a node has the project's data; they count as deployed.
-        server_node: The node on which the project's directory is; empty: none, or the cluster
-            cannot mirror directories.
+        server_node: The node on which the project's directory is; empty: none.
         server_path: The project's directory there; empty: the local one.
         copied_paths: Read-only directories that are copied, although a server has them.
         moved_paths: Read-only directories of `server_node` that replace what is deployed.
-        needs_verbatim_files: A node runs a release that would take missing litter, or a guessed
-            mode, for an edit.
     """
 
     deployed_project: ProjectSpec | None = None
@@ -80,7 +76,6 @@ class ClusterFacts:
     server_path: str = ""
     copied_paths: frozenset[str] = frozenset()
     moved_paths: frozenset[str] = frozenset()
-    needs_verbatim_files: bool = False
 
 
 @dataclass(slots=True)

@@ -90,7 +90,6 @@ class CheckoutDirectories:
             files.project_directory,
             origin,
             options.send_data,
-            is_verbatim=cluster.needs_verbatim_files,
             uniform_mode=uniform_mode,
             umask=umask,
         )

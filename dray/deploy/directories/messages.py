@@ -43,9 +43,6 @@ def describe_update(
             f"warning: {label} is not updated on {node} before a container starts there: "
             f"{report.problem}"
         )
-    if report.added is None and report.changed_count:  # an earlier release names no files
-        verb = "would change" if is_dry_run else "changed"
-        yield f"note: {verb} {report.changed_count} of the files of {label} on {node}"
     kept = DirectoryFiles(report.kept, len(report.kept))
     for files, planned, done, reason in (
         (report.added, "add", "added", ""),

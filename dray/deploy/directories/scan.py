@@ -95,7 +95,6 @@ class ScanOptions:
         origin: As in `Manifest`.
         sends_data: It also has what looks like data.
         is_baseline: As in `Manifest`.
-        is_verbatim: It has litter and the modes of any umask, as earlier releases expect.
         uniform_mode: What a file system without modes shows for all files; 0: it has modes.
         umask: The strict umask of the checkout; 0: it has none.
         deployed_modes: Those of the deployed tree, which a file keeps if only `uniform_mode` or
@@ -107,7 +106,6 @@ class ScanOptions:
     origin: str
     sends_data: bool = False
     is_baseline: bool = False
-    is_verbatim: bool = False
     uniform_mode: int = 0
     umask: int = 0
     deployed_modes: ModeTable | None = None
@@ -273,7 +271,7 @@ class _Scan:
 
     def _is_ignored(self, name: str, base_name: str) -> bool:
         """Return whether a file belongs to git or to a file manager, and no service mounts it."""
-        is_foreign = base_name == ".git" or (is_litter(base_name) and not self._options.is_verbatim)
+        is_foreign = base_name == ".git" or is_litter(base_name)
         return is_foreign and name not in self._shipped.parts
 
     def _is_data_file(self, path: str, status: Status) -> bool:
@@ -324,7 +322,7 @@ class _Scan:
         self._has_chosen_owner |= is_chosen and not is_public(mode)
         # Nobody writes to a tree, but a tmpfs takes the mode of its mount point.
         is_writable = self._shipped.key or name in self._shipped.mount_points
-        if not is_writable and (mode in (0o664, 0o775) or not self._options.is_verbatim):
+        if not is_writable:
             mode &= ~SHARED_WRITE_BITS  # another checkout's umask must replace no task
         return Entry(name, kind, "", 0, mode, uid, gid, flags)
 

@@ -119,7 +119,7 @@ class Shipping:
         assert shipment.volume is not None
         for report in self._checks.get(shipment.label, ()):
             if report.added is None:
-                cause = report.problem or "it runs an earlier release, or lacks the volume"
+                cause = report.problem or "it lacks the volume"
                 text = f"cannot overwrite files of {shipment.label} on {report.node}: {cause}"
                 raise FailedPrecondition(text)
         await calls.update_directory(self._project, shipment.volume, overwrite=shipment.overwrite)
@@ -234,8 +234,6 @@ async def inspect_version(
 
 def _is_same_tree(shipment: Shipment, deployed: views.DirectoryReport) -> bool:
     manifest = shipment.version.manifest
-    if not deployed.portable_digest:  # an earlier release
-        return deployed.ownerless_digest == manifest.compute_ownerless_digest()
     # The digest ignores who may write, which matters only where a tmpfs takes over the mode.
     modes = ModeTable(deployed.modes)
     points = (entry for entry in manifest.entries if entry.path in shipment.mount_points)

@@ -1,8 +1,7 @@
 """Gets one built image to the nodes: its missing layers go to one node, which passes them on.
 
 The leader chooses the sources, so that the copies form a tree. Each step has a slower fallback:
-another source node, then an upload from here, and the whole image where a partial one fails. Nodes
-and leaders of older releases get whole uploads.
+another source node, then an upload from here, and the whole image where a partial one fails.
 """
 
 from __future__ import annotations
@@ -144,7 +143,7 @@ class ImageDistribution:
         identity = self._identity if is_layered else replace(self._identity, layers=None)
         try:
             await self._load_image(name, identity, _empty_archive())
-        except (NotFound, InvalidRequest) as error:  # the oldest nodes try to unpack it
+        except NotFound as error:
             held = error.context.get(HELD_LAYERS_KEY, "")
             if held.isdecimal():
                 self._held_layers[name] = int(held)

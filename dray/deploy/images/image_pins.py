@@ -27,7 +27,7 @@ from dray.deploy.images.pin_rules import (
     keep_imported_image,
     list_registry_lookups,
 )
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, Unimplemented
+from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.images import IMAGES_PER_QUERY_MAX, registry_of
 from dray.model import NodeCondition
 from dray.utils.concurrency import run_both
@@ -156,13 +156,6 @@ async def _resolve_tags(
     if not services_to_look_up:
         return project
     evidence = await collector.collect_results(services_to_look_up, stored, needs)
-    if collector.is_cluster_too_old:
-        if pull == "always":
-            raise FailedPrecondition(
-                "--pull needs a newer version of dray on the managers and nodes",
-                hint="upgrade them, or use `pull_policy: always` with --force-recreate",
-            )
-        return project
     outcomes: dict[str, PinDecision] = {}
     for service in services_to_look_up:
         name = service.name
@@ -195,10 +188,7 @@ async def _resolve_tags(
 
 async def fetch_tag_pins(client: ImageCalls, project: str) -> tuple[TagPin, ...]:
     """Return what the tags of a project mean, beside the pins of its services."""
-    try:
-        return (await client.list_tag_pins(project)).pins
-    except Unimplemented:  # an older release stores none
-        return ()
+    return (await client.list_tag_pins(project)).pins
 
 
 async def fetch_registry_digests(
@@ -283,13 +273,6 @@ class ImageLookupCollector:
         self._client = client
         self._project = project
         self._credentials = credentials
-        self._has_lookup_response = False
-        self._has_unimplemented_response = False
-
-    @property
-    def is_cluster_too_old(self) -> bool:
-        """Whether the scheduler, or every node that was asked, does not know the request."""
-        return self._has_unimplemented_response and not self._has_lookup_response
 
     async def collect_results(
         self,
@@ -407,14 +390,11 @@ class ImageLookupCollector:
                     results = self._client.inspect_images(node, query, project=self._project)
                     async with contextlib.aclosing(results):
                         async for info in results:
-                            self._has_lookup_response = True
                             idle_timeout.reschedule(loop.time() + timeout_s)
                             if 0 <= info.index < len(batch):
                                 found[batch[info.index]] = info
-        except TimeoutError:
+        except TimeoutError, DrayError:
             return
-        except DrayError as error:
-            self._has_unimplemented_response |= error.code is ErrorCode.UNIMPLEMENTED
 
 
 def _get_image_reference(service: ServiceSpec) -> str:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.deploy.images.image_pins import FILTERED_SERVICES_MAX, fetch_stored_services
 from dray.deploy.images.transfers import TransferDisplay
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, ResourceExhausted
+from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
 from dray.images import abbreviate_digests, is_sent, registry_of
 from dray.model import GLOBAL_KINDS, PullPolicy
 from dray.utils.concurrency import gather_or_cancel
@@ -235,7 +235,7 @@ class _PullBatch:
                 reason = abbreviate_digests(error.message)
                 self.pull_errors.append(f"{node} cannot pull {name}: {reason}")
                 self._is_disk_full |= isinstance(error, ResourceExhausted)
-            elif error.code is not ErrorCode.UNIMPLEMENTED:  # that one is of the last release
+            else:
                 text = f"{node} could not pull {name} in advance: {error.message}"
                 progress.warn(text)
             has_image = False

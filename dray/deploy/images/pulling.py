@@ -25,7 +25,7 @@ from dray.deploy.images.pin_rules import (
 from dray.deploy.images.prepull import PendingPull, pull_on_nodes
 from dray.deploy.images.pull_results import PullResult, PullStatus
 from dray.deploy.images.pull_targets import choose_pull_nodes
-from dray.errors import FailedPrecondition, Unimplemented
+from dray.errors import FailedPrecondition
 from dray.images import names_registry, registry_of
 from dray.model import PullPolicy
 from dray.utils.programs import run_program
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from dray.model import ServiceSpec
 
 _ROLLBACK_STATES: Final = (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK)
-_OLD_CLUSTER_HINT: Final = "run `dray cluster upgrade`, or deploy with `dray up --pull`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,14 +67,10 @@ async def pull_images(
     An image that fails does not stop the others.
 
     Raises:
-        DrayError: The cluster refused, did not respond, or is of an older release.
+        DrayError: The cluster refused, or did not respond.
     """
     project = loaded.project
-    try:
-        pins = (await client.list_tag_pins(project.name)).pins
-    except Unimplemented as error:
-        text = "the cluster's release cannot store the result of a pull"
-        raise FailedPrecondition(text, hint=_OLD_CLUSTER_HINT) from error
+    pins = (await client.list_tag_pins(project.name)).pins
     deployed = await fetch_stored_services(client, project.name)
     registries = {registry_of(_get_reference(service)) for service in project.services}
     credentials = await asyncio.to_thread(

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cluster import older_wording
 from dray.deploy.rollout.stability import CrashTracker, TaskStabilityTracker
 from dray.deploy.rollout.starts import StartTracker
 from dray.deploy.rollout.status_lines import (
@@ -431,9 +430,7 @@ def _lacks_only_ports(service: Service) -> bool:
     if service.watched_until_unix_s or find_running_update(service) is not None:
         return False
     is_up = _running_or_completed_count(service) == _slot_count(service) == service.desired
-    if service.has_only_port_problems is None:
-        return is_up and older_wording.are_port_problems(service.problems)
-    return is_up and service.has_only_port_problems
+    return is_up and bool(service.has_only_port_problems)
 
 
 def _awaited_jobs(service: Service, revision: int) -> list[str]:
@@ -444,11 +441,8 @@ def _awaited_jobs(service: Service, revision: int) -> list[str]:
     if service.record.revision < revision or is_busy:
         return []
     update = find_running_update(service)
-    if service.has_only_port_problems is not None:  # the scheduler sends `awaited_jobs`
-        is_earlier_update = update is not None and update.to_revision < revision
-        return [] if is_earlier_update else list(service.awaited_jobs)
-    message = update.message if update is not None and update.to_revision >= revision else ""
-    return older_wording.parse_awaited_jobs((message, *service.problems))
+    is_earlier_update = update is not None and update.to_revision < revision
+    return [] if is_earlier_update else list(service.awaited_jobs)
 
 
 def _running_or_completed_count(service: Service) -> int:

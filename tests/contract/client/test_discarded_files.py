@@ -14,7 +14,7 @@ from dray.cli.workflows.storage import file_lifetime
 from dray.cli.workflows.wait import started
 from dray.client import Client
 from dray.cluster.node_messages import TaskLayer
-from dray.errors import FailedPrecondition, Unavailable, Unimplemented
+from dray.errors import FailedPrecondition, Unavailable
 from dray.model import Availability, Mount, MountKind, RestartAction, ServiceExtensions, VolumeSpec
 from dray.scheduler.features.volumes.handlers import changed_files
 from dray.scheduler.store.core import keys
@@ -80,9 +80,9 @@ def fail_with(error):
     return call
 
 
-async def test_an_older_leader_does_not_prevent_a_drain(monkeypatch):
+async def test_a_failed_preview_does_not_prevent_a_drain(monkeypatch):
     """The files are then unknown."""
-    monkeypatch.setattr(Client, "preview_drain_files", fail_with(Unimplemented("no such call")))
+    monkeypatch.setattr(Client, "preview_drain_files", fail_with(Unavailable("no leader")))
     async with a_shop() as (made, _):
         status, _, err = await run_command(made, "node", "drain", "n1")
         assert (status, "it is unknown whether this discards files" in err) == (0, True)

@@ -13,7 +13,6 @@ from dray.client import Client
 from dray.compose.mounts.local_mounts import COPIED_DIRECTORY_FILES_MAX
 from dray.compose.mounts.mount_plan import ClusterFacts
 from dray.deploy import local_files
-from dray.errors import InvalidRequest
 from dray.model import LocalPath, LocalPlace
 from tests.contract.client.commands import run_command
 from tests.contract.client.directory_nodes import two_nodes
@@ -113,21 +112,18 @@ async def test_a_global_service_gets_a_copy_where_no_mirror_would_do(tmp_path, m
         assert stored["web"].spec.local_paths[0] == LocalPath("/site", LocalPlace.COPY, "./site")
 
 
-async def test_an_older_scheduler_gets_no_places_and_their_arrival_makes_no_revision(
-    tmp_path, monkeypatch
-):
-    """It refuses fields that it does not know."""
-    send = Client._send_project
+async def test_places_that_an_earlier_release_did_not_store_make_no_revision(tmp_path, monkeypatch):
+    """The first deployment stores the service as that release did."""
+    send = Client._apply_project
 
-    async def send_to_older(client, requests, write):
-        if requests[0].project.services[0].local_paths:
-            raise InvalidRequest("ServiceSpec has a field 13 that this version does not know")
+    async def send_without_places(client, requests, write):
+        requests[0].project.services[0].ClearField("local_paths")
         return await send(client, requests, write)
 
     services = {"web": {"image": "web", "volumes": ["./certs:/certs:ro"]}}
     async with two_nodes(tmp_path) as (rig, _):
-        monkeypatch.setattr(Client, "_send_project", send_to_older)
+        monkeypatch.setattr(Client, "_apply_project", send_without_places)
         first = await deploy(rig, monkeypatch, "first", services, is_node=False)
         assert not first["web"].spec.local_paths
-        monkeypatch.setattr(Client, "_send_project", send)
+        monkeypatch.setattr(Client, "_apply_project", send)
         assert await deploy(rig, monkeypatch, "first", services, is_node=True) == first

@@ -7,13 +7,12 @@ import stat
 
 import pytest
 
-from dray.convert import WIRE_MINOR
+from dray.deploy import local_files
+from dray.deploy.directories import scan
 from dray.node.volumes.local.store import VersionStore
-from dray.wire_versions import WireMinor
 from tests.contract.client.commands import run_command
 from tests.contract.client.directory_nodes import COMPOSE, two_nodes
 from tests.contract.client.rig import cluster, with_nodes
-from tests.contract.client.running_tasks import set_wire_minor
 
 MOUNTS = "./etc:/conf:ro, ./tree:/tree:ro, ./one/key:/key:ro"
 READ_ONLY_COMPOSE = COMPOSE.replace("'./conf:/conf'", MOUNTS)
@@ -104,19 +103,22 @@ async def test_new_files_of_a_checkout_without_modes_get_the_usual_ones(tmp_path
 
 
 @pytest.mark.parametrize("uniform_mode", [0, 0o777])
-async def test_what_an_earlier_release_has_sent_stays_until_a_file_changes(tmp_path, uniform_mode):
-    """While a node runs that release, the files are sent as it expects them."""
+async def test_what_an_earlier_release_has_sent_stays_until_a_file_changes(
+    tmp_path, uniform_mode, monkeypatch
+):
+    """That release sent litter, and the modes as the file system showed them."""
     async with two_nodes(tmp_path) as (rig, client):
         await write_checkout(rig)
         await add_litter(rig)
         if uniform_mode:
             await set_modes(rig, uniform_mode)
-        set_wire_minor(rig.made, 2, WireMinor.PORTABLE_FILES - 1)
-        rig.made.lead()
-        first = await deploy(rig, client)
+        with monkeypatch.context() as earlier:
+            earlier.setattr(local_files, "is_litter", lambda _: False)
+            earlier.setattr(local_files, "_check_modes", lambda *_: (0, 0))
+            earlier.setattr(scan, "is_litter", lambda _: False)
+            earlier.setattr(scan, "SHARED_WRITE_BITS", 0)
+            first = await deploy(rig, client)
         assert all(set(LITTER) < set(modes) for modes in await read_modes(rig, first))
-        set_wire_minor(rig.made, 2, WIRE_MINOR)
-        rig.made.lead()
         assert await deploy(rig, client) == first
         await rig.write({"laptop/etc/.DS_Store": "y", "laptop/tree/.DS_Store": "y"})
         assert await deploy(rig, client, "--no-recreate") == first

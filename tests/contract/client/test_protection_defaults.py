@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from dray.client import Client, Write
-from dray.errors import InvalidRequest, RevisionConflict
+from dray.errors import RevisionConflict
 from dray.model import Mount, MountKind, VolumeSpec
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -55,23 +55,6 @@ async def test_cluster_protect_defaults_need_confirmation_survive_applies_and_ca
 
         assert (await run_command(made, "cluster", "protect", "--reset", "--yes"))[0] == 0
         assert not (await client.list_replicated_volumes()).volumes
-
-
-async def test_an_apply_is_resent_without_the_single_copy_field_to_an_older_scheduler(monkeypatch):
-    """It has no defaults, and refuses fields that it does not know."""
-    send = Client._send_project
-
-    async def send_to_older(client, requests, write):
-        if requests[0].project.volumes[0].has_explicit_single_copy:
-            raise InvalidRequest("VolumeSpec has a field 30 that this version does not know")
-        return await send(client, requests, write)
-
-    monkeypatch.setattr(Client, "_send_project", send_to_older)
-    volume = VolumeSpec("data", "shop_data", has_explicit_single_copy=True)
-    async with cluster() as made, made.client() as client:
-        await client.apply_project(replace(project_of(a_service("web")), volumes=(volume,)))
-        stored = made.first.environment.mirror.snapshot.projects["shop"].spec
-        assert stored.volumes == (VolumeSpec("data", "shop_data"),)
 
 
 @pytest.mark.parametrize(("is_partial", "size"), [(False, "2.0 GiB"), (True, "0 B plus 1")])

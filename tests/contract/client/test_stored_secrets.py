@@ -11,8 +11,6 @@ import pytest
 from dray.errors import InvalidRequest, NotFound
 from dray.model import ContentKind, ProjectSpec, SecretSpec
 from dray.scheduler.commands.contents import ProjectContentStore
-from dray.scheduler.features.cluster import status as cluster_status
-from dray.scheduler.features.projects import writes
 from dray.views import ChangeKind
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster
@@ -70,33 +68,6 @@ async def test_an_empty_placeholder_file_keeps_the_stored_value(checkout):
         status, _, err = await run_command(made, "up", "-d")
         assert (status, "the value in the cluster is kept" in err) == (0, True)
         assert await read_password(made) == b"hunter2"
-
-
-async def test_files_that_deployed_before_still_deploy_to_an_older_scheduler(checkout, monkeypatch):
-    """It refuses `stored_key`, which an empty secret and an unused one would otherwise get."""
-
-    def refuse_stored_keys(spec, *_):
-        if any(secret.stored_key for secret in spec.secrets):
-            raise InvalidRequest("unknown field")
-        return spec
-
-    monkeypatch.setattr(cluster_status, "WIRE_MINOR", 15)
-    monkeypatch.setattr(writes, "with_stored_secrets", refuse_stored_keys)
-    password, file = checkout / "password.txt", checkout / "compose.yaml"
-    await asyncio.to_thread(password.touch)
-    async with cluster() as made, made.client() as client:
-        assert (await run_command(made, "up", "-d"))[0] == 0
-        status, _, err = await run_command(made, "up", "-d")
-        assert (status, "deployed empty" in err, "is kept" in err) == (0, True, False)
-
-        await asyncio.to_thread(password.unlink)
-        status, _, err = await run_command(made, "up", "-d")
-        assert (status, "too old to keep a stored value" in err) == (1, True)
-
-        await asyncio.to_thread(password.write_text, "hunter2")
-        await asyncio.to_thread(file.write_text, COMPOSE + "  unused: {file: password.txt}")
-        await client.set_secret("shop", "unused", b"value")
-        assert (await run_command(made, "up", "-d"))[0] == 0
 
 
 async def test_set_says_when_no_service_uses_the_secret(checkout):

@@ -173,10 +173,8 @@ async def test_a_database_that_only_its_node_recognizes_is_reported_once(tmp_pat
         assert await up(made, tmp_path, text=text) == []
 
 
-async def test_with_an_older_scheduler_the_deployed_project_tells_what_is_new(
-    tmp_path, monkeypatch
-):
-    """It drops the digests, so what the project cannot tell is repeated."""
+async def test_without_stored_digests_the_deployed_project_tells_what_is_new(tmp_path, monkeypatch):
+    """An earlier release stored none, so what the project cannot tell is repeated."""
     parse = writes._parse_source
     monkeypatch.setattr(
         writes, "_parse_source", lambda request: replace(parse(request), notice_digests=b"")

@@ -26,7 +26,7 @@ from tests.support.fakes.recording_engine import EngineDouble
 class FixedCluster:
     """A cluster that always gives the same response."""
 
-    def __init__(self, response: EngineAccess | DrayError | None) -> None:
+    def __init__(self, response: EngineAccess | DrayError) -> None:
         self.response = response
 
     @asynccontextmanager
@@ -63,7 +63,7 @@ async def test_the_last_access_decision_is_reused_after_a_restart_without_schedu
     """A proxy keeps its routes without managers, and a refused task stays refused."""
     store, outage = AccessStore(tmp_path / "access", task_id(1)), Unavailable("no scheduler")
 
-    async def restart(response: EngineAccess | DrayError | None) -> EngineAccess | None:
+    async def restart(response: EngineAccess | DrayError) -> EngineAccess | None:
         initial = await asyncio.to_thread(store.read)
         gate = AccessGate(FixedCluster(response), SystemClock(), initial, store)
         async with gate.admit(lambda: None):
@@ -71,7 +71,6 @@ async def test_the_last_access_decision_is_reused_after_a_restart_without_schedu
 
     assert await restart(EngineAccess.READ) is EngineAccess.READ
     assert await restart(outage) is EngineAccess.READ
-    assert await restart(None) is EngineAccess.READ  # from an older scheduler
     with pytest.raises(PermissionDenied):
         await restart(PermissionDenied("removed"))
     with pytest.raises(Unavailable, match="cannot check the caller's rights"):

@@ -8,7 +8,8 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from dray.errors import Unimplemented
+from dray.cli.views.diagnosis import complete_problem
+from dray.errors import Unavailable
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -41,6 +42,7 @@ from dray.views import (
     ChangedFiles,
     ChangeKind,
     CheckPermissionsResponse,
+    Diagnosis,
     DiffRevisionsResponse,
     ExplainServiceResponse,
     GetIngressResponse,
@@ -101,6 +103,7 @@ from dray.views import (
     UsageHistory,
     UsageQuery,
     UsageSeries,
+    Verdict,
     WatchKind,
     WatchResponse,
 )
@@ -242,7 +245,7 @@ class FakeClient:
         self.objects = objects
         self.calls: list[tuple[Any, ...]] = []
         self.refusal: Exception | None = None
-        self.older: frozenset[str] = frozenset()
+        self.silent_nodes: frozenset[str] = frozenset()
 
     async def watch(
         self, kinds: Sequence[WatchKind], project: str = "", **_: Any
@@ -269,7 +272,8 @@ class FakeClient:
         """Return that a replica is missing."""
         message, step = f"2 of 3 replicas are ready: {UNHEALTHY}", "dray explain shop/web"
         problem = Problem("replicas", "shop/web", "shop", "web", "", message, step, NOW_S - 190)
-        return ListProblemsResponse(HEADER, (problem,))
+        diagnosis = Diagnosis(Verdict.FAILING, (complete_problem(problem),))
+        return ListProblemsResponse(HEADER, (problem,), diagnosis if with_diagnosis else None)
 
     async def check_permissions(
         self, methods: Sequence[str], projects: Sequence[str]
@@ -303,7 +307,10 @@ class FakeClient:
 
     async def explain_service(self, project: str, service: str, _: int) -> ExplainServiceResponse:
         """Return what its problems say."""
-        return ExplainServiceResponse(HEADER, self._of(project, service))
+        listed = (await self.list_problems(with_diagnosis=True)).diagnosis.problems
+        problems = tuple(problem for problem in listed if problem.service == service)
+        diagnosis = Diagnosis(Verdict.FAILING if problems else Verdict.HEALTHY, problems)
+        return ExplainServiceResponse(HEADER, self._of(project, service), diagnosis=diagnosis)
 
     async def list_tasks(
         self, project: str = "", services: Sequence[str] = (), *, node: str = ""
@@ -322,9 +329,9 @@ class FakeClient:
     async def get_usage_history(
         self, node: str, query: UsageQuery = NO_SLOTS
     ) -> GetUsageHistoryResponse:
-        """Return an hour of ups and downs; some nodes may be too old for that."""
-        if node in self.older:
-            raise Unimplemented("unknown request")
+        """Return an hour of ups and downs; some nodes may not respond."""
+        if node in self.silent_nodes:
+            raise Unavailable("no response")
         cpu, memory = hour(1, 90, 420), hour(2, 300 * MIB, 420 * MIB)
         used = UsageSeries(
             cpu, memory, hour(3, 9_000, 80_000), hour(4, 9_000, 1_900_000), hour(1, 900, 28_000)

@@ -360,8 +360,6 @@ def test_a_blocked_service_ends_the_wait_and_its_cause_is_named_first() -> None:
     [
         ({}, WaitOutcome.CONVERGED),
         ({"watched_until_unix_s": 5.0}, WaitOutcome.PENDING),
-        ({"problems": ("its health check has not succeeded yet",)}, WaitOutcome.PENDING),
-        ({"problems": ("other words",), "has_only_port_problems": True}, WaitOutcome.CONVERGED),
         ({"has_only_port_problems": False}, WaitOutcome.PENDING),
     ],
 )
@@ -370,7 +368,8 @@ def test_ignores_ports_treats_a_service_with_taken_ports_as_converged(
 ) -> None:
     """A stack starts beside the Swarm, which still listens on them; all else is waited for."""
     web = a_service_view(state=SlotState.RUNNING, problems=("not published on node n1: in use",))
-    web = replace(web, blocked_reason="in use", unpublished_nodes=1, **changes)
+    web = replace(web, blocked_reason="in use", unpublished_nodes=1, has_only_port_problems=True)
+    web = replace(web, **changes)
     progress = RolloutTracker({"web": 1}, ignores_ports=True)
     progress.apply_changes([ObjectChange(service=web)])
     assert progress.outcome() is outcome

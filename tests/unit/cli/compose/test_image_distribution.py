@@ -37,7 +37,7 @@ def local_engine(monkeypatch):
 
 
 class Nodes:
-    """Nodes with a number of held layers each: 3 is the image, None an older release."""
+    """Nodes with a number of held layers each: 3 is the image, None reports no layers."""
 
     def __init__(self, *held, failures=None):
         """Fail the transfers that are the keys of `failures`."""
@@ -81,7 +81,7 @@ async def test_only_the_node_with_most_layers_gets_an_upload_and_others_copy_fro
     assert await Nodes(2, 3).send() == [("n2", "n1", 2)]
 
 
-async def test_older_nodes_and_multi_platform_images_get_whole_uploads():
+async def test_nodes_without_a_layer_count_and_multi_platform_images_get_whole_uploads():
     """Only the client's archive has the image's name, and all platforms."""
     assert await Nodes(None, 2).send() == [("client", "n2", 2), ("client", "n1", 0)]
     whole = await Nodes(2, 2).send(replace(IMAGE, layers=()))

@@ -15,7 +15,7 @@ from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.previous_images import keep_images
 from dray.deploy.images.rebuilt_tags import Rebuild, find_rebuilds
-from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
+from dray.errors import FailedPrecondition, NotFound, Unavailable
 from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
 from dray.views import (
     GetProjectResponse,
@@ -258,16 +258,6 @@ async def test_a_locally_built_image_in_the_containerd_store_is_not_pinned() -> 
     cluster, own = MovedTagClient(), "sha256:" + "3" * 64
     cluster.tagged = dict.fromkeys(("n1", "n2"), ImageInfo(image_id=own, digests=(own,)))
     assert await cluster.up() is None
-
-
-async def test_an_older_cluster_gets_no_pin() -> None:
-    """Its schedulers would refuse the field."""
-    cluster = MovedTagClient()
-    cluster.errors = dict.fromkeys(("n1", "n2"), Unimplemented("unknown"))
-    assert await cluster.up() is None
-    assert not cluster.warnings
-    with pytest.raises(FailedPrecondition, match="newer version"):
-        await cluster.up(pull="always")
 
 
 @pytest.mark.parametrize("deployed", ["app", "app:latest-compose-dray-0123456789ab"])

@@ -52,8 +52,8 @@ class FakeCluster:
 
     channels = SimpleNamespace(hosts=(SimpleNamespace(host="192.0.2.1"),))
 
-    def __init__(self, volumes_root, has_mirrors=False):
-        self._volumes_root, self._has_mirrors = volumes_root, has_mirrors
+    def __init__(self, volumes_root):
+        self._volumes_root = volumes_root
 
     async def read_compose_file(self, node, path, bytes_max, *, is_mounted):
         """Read as the node does."""
@@ -72,9 +72,7 @@ class FakeCluster:
         """Grant every claim."""
         locations = tuple(DirectoryReport("n1", is_in_place=True) for _ in claims)
         mirrors = tuple(DirectoryReport(mirror=MirrorState()) for _ in server_directories)
-        return LocateDirectoriesResponse(
-            locations=locations, server_directories=mirrors, has_mirrors=self._has_mirrors
-        )
+        return LocateDirectoriesResponse(locations=locations, server_directories=mirrors)
 
 
 def write_files(directory, files):
@@ -85,11 +83,11 @@ def write_files(directory, files):
     return str(directory)
 
 
-async def resolve(tmp_path, *, has_checkout, volumes_root, has_mirrors=False, warn=len):
+async def resolve(tmp_path, *, has_checkout, volumes_root, warn=len):
     """Return the server's directory, and what an import makes of the project."""
     there = await asyncio.to_thread(write_files, tmp_path / "server", SERVER)
     here = await asyncio.to_thread(write_files, tmp_path / "laptop", CHECKOUT)
-    client = FakeCluster(volumes_root, has_mirrors)
+    client = FakeCluster(volumes_root)
     running = ComposeProject("shop", "n1", there, (f"{there}/up/compose.yaml",), (), ("web",))
     node_files = NodeFiles(client, "n1")
     if has_checkout:
@@ -105,7 +103,7 @@ async def resolve(tmp_path, *, has_checkout, volumes_root, has_mirrors=False, wa
 
 
 @pytest.mark.parametrize("has_checkout", [True, False])
-async def test_written_paths_stay_in_place_and_others_are_copied_from_the_node(
+async def test_written_paths_stay_in_place_and_a_read_only_directory_stays_the_servers(
     tmp_path, has_checkout
 ):
     """A read-only directory around a written one is one volume with it."""
@@ -113,7 +111,7 @@ async def test_written_paths_stay_in_place_and_others_are_copied_from_the_node(
     assert {claim.volume.key: claim.path for claim in paths.claims} == {
         f"./{name}": f"{there}/{name}" for name in ("app.ini", "data", "etc")
     }
-    assert {config.content for config in paths.project.configs} == {b"running", b"k"}
+    assert find_mount(paths.project, "/conf").server_directory.path == f"{there}/conf"
     container = paths.project.services[0].task.container
     assert [variable.value for variable in container.environment] == ["1"]
     mounts = {mount.target: mount for mount in container.mounts}
@@ -126,7 +124,7 @@ async def test_a_read_only_directory_with_links_that_lead_out_of_it_stays_the_se
     """Like certbot's `live`. As a volume, it would turn a directory around it into a copy."""
     await asyncio.to_thread(write_files, tmp_path / "server", SERVER)
     await asyncio.to_thread((tmp_path / "server/conf/link").symlink_to, "../app.ini")
-    there, paths = await resolve(tmp_path, has_checkout=False, volumes_root="/", has_mirrors=True)
+    there, paths = await resolve(tmp_path, has_checkout=False, volumes_root="/")
     assert find_mount(paths.project, "/conf").server_directory.path == f"{there}/conf"
 
 
@@ -196,9 +194,7 @@ def test_a_container_of_an_image_that_compose_has_built_is_not_composes():
 
 async def test_the_plan_of_an_import_lists_each_local_path_with_its_place(tmp_path):
     """Also those that are only read, and none twice."""
-    there, paths = await resolve(
-        tmp_path, has_checkout=False, volumes_root=str(tmp_path), has_mirrors=True
-    )
+    there, paths = await resolve(tmp_path, has_checkout=False, volumes_root=str(tmp_path))
     setup = ComposeSetup(
         "web", f"sha256:{'a' * 64}", mounts=(Mount(MountKind.BIND, f"{there}/data", "/data"),)
     )

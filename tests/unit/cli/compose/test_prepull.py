@@ -18,7 +18,6 @@ from dray.errors import (
     NotFound,
     ResourceExhausted,
     Unavailable,
-    Unimplemented,
 )
 from dray.model import (
     ImageOptions,
@@ -171,10 +170,9 @@ async def test_a_nonexistent_image_fails_the_command() -> None:
             NotFound("there is no node n1"),
             f"dray: warning: n1 could not pull {NEW} in advance: there",
         ),
-        (Unimplemented("an old node"), ""),
         ("slow", "dray: warning: new images are still being pulled after 0.05 s; continuing"),
     ],
-    ids=["node away", "node gone", "last release", "slow"],
+    ids=["node away", "node gone", "slow"],
 )
 async def test_a_lost_node_or_a_timeout_during_prepull_does_not_fail_the_deployment(
     answer: DrayError | str, told: str, monkeypatch: pytest.MonkeyPatch
@@ -185,7 +183,6 @@ async def test_a_lost_node_or_a_timeout_during_prepull_does_not_fail_the_deploym
     said = await fetch(Nodes("n1", answers={"n1": answer}))
     _, _, rest = said.partition("\n")
     assert rest.startswith(told)
-    assert bool(rest) is bool(told)
 
 
 async def test_an_unreachable_registry_fails_after_the_first_four_nodes() -> None:

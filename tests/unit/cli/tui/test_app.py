@@ -16,7 +16,7 @@ from dray.cli.tui.app import ClusterApp
 from dray.cli.tui.core.input_handling import Session
 from dray.clock import ManualClock
 from dray.errors import PermissionDenied
-from dray.views import ListProblemsResponse, Problem
+from dray.views import Diagnosis, ListProblemsResponse, Problem, Verdict
 from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.tui.fake_cluster import HEADER, NOW_S, FakeClient, shop
 
@@ -133,11 +133,11 @@ async def test_pages_list_images_volumes_secrets_configs_and_routes() -> None:
 
 
 async def test_hourly_graphs_name_nodes_without_history() -> None:
-    """A node that does not know it is named, and the others are shown."""
+    """A node that does not respond is named, and the others are shown."""
     async with shown(PageKind.SERVICES) as screen:
-        screen.client.older = frozenset({"n3"})
+        screen.client.silent_nodes = frozenset({"n3"})
         await screen.press("down down down down u", "graphs of shop/web", "% now, at most ")
-        await screen.press("", "incomplete: n3 runs an older version", "60 min ago")
+        await screen.press("", "incomplete: n3 does not respond", "60 min ago")
 
 
 async def test_pages_show_job_results_events_and_explanations() -> None:
@@ -165,9 +165,8 @@ async def test_the_problem_of_a_job_opens_its_logs(monkeypatch: pytest.MonkeyPat
     """A scheduled job has no tasks to list."""
 
     async def list_problems(*_: object, **__: object) -> ListProblemsResponse:
-        return ListProblemsResponse(
-            HEADER, (Problem("job", "shop/web", "shop", "web", "", "run 1"),)
-        )
+        problem = Problem("job", "shop/web", "shop", "web", "", "run 1")
+        return ListProblemsResponse(HEADER, (problem,), Diagnosis(Verdict.FAILING, (problem,)))
 
     monkeypatch.setattr(FakeClient, "list_problems", list_problems)
     async with shown() as screen:

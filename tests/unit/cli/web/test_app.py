@@ -14,11 +14,13 @@ from dray.errors import FailedPrecondition, PermissionDenied, Unavailable
 from dray.model import Dependency
 from dray.views import (
     Backup,
+    Diagnosis,
     ListProblemsResponse,
     ObjectChange,
     RestoreVolumeResponse,
     SlotState,
     TransferProgress,
+    Verdict,
 )
 from tests.support.tui.fake_cluster import HEADER, NOW_S, a_screen_task, shop
 from tests.unit.cli.web.fake_dashboard import MARKUP, WEB, Dashboard
@@ -232,7 +234,9 @@ async def test_a_missing_leader_or_connection_is_not_shown_as_healthy():
     dashboard = Dashboard()
 
     async def list_problems(*_, **__):
-        return ListProblemsResponse(replace(HEADER, is_observed=False))
+        return ListProblemsResponse(
+            replace(HEADER, is_observed=False), (), Diagnosis(Verdict.UNKNOWN)
+        )
 
     dashboard.client.list_problems = list_problems
     reply = await dashboard.request("GET", "/api/panels/problems")

@@ -10,9 +10,10 @@ from html import unescape
 import pytest
 
 from dray.cli.dashboard.core.graphs import METRICS
+from dray.cli.web import permissions
 from dray.cli.web.permissions import TTL_S
 from dray.cli.web.service_urls import list_addresses
-from dray.errors import Unavailable, Unimplemented
+from dray.errors import Unavailable
 from dray.model import IngressRoute, PortProtocol, PublishedPort
 from dray.views import (
     CheckPermissionsResponse,
@@ -96,7 +97,7 @@ async def test_the_overview_of_500_nodes_and_projects_shows_the_worst_and_links_
 
 
 async def test_a_failing_or_missing_backup_comes_before_a_good_one():
-    """An older scheduler's empty list does not mean that there is no data."""
+    """An empty list means that there is no data."""
     dashboard, saved = Dashboard(), RunHistory(NOW_S - 60)
     volumes = (
         ProtectedVolume("shop", "good", target="nas", backups=saved),
@@ -109,7 +110,7 @@ async def test_a_failing_or_missing_backup_comes_before_a_good_one():
     assert re.findall(r">shop/(\w+)<", html) == ["refused", "new", "good"]
     dashboard.client.list_protected_volumes = respond_with(ListProtectedVolumesResponse(HEADER))
     html = await get_panel(dashboard, "overview-data")
-    assert ("older release" in html, "No service keeps data" in html) == (True, False)
+    assert "No service keeps data" in html
 
 
 @pytest.mark.parametrize("panel", ["diagnosis", "problems", "verdict"])
@@ -191,12 +192,13 @@ async def test_a_panel_stops_waiting_for_a_cluster_that_does_not_respond(monkeyp
     assert (reply.status, "unknown until" in reply.text) == (502, True)
 
 
-async def test_buttons_follow_a_changed_role_and_survive_a_failed_or_unknown_query():
-    """An older scheduler cannot tell, so every button is shown."""
+async def test_buttons_follow_a_changed_role_and_survive_a_failed_query():
+    """After a failure, the last known permissions hold."""
     dashboard = Dashboard()
+    allowed = await dashboard.client.check_permissions(sorted(permissions._RPCS), ["", "shop"])
     for result, has_buttons in (
         (Unavailable("gone"), False),
-        (Unimplemented("unknown method"), True),
+        (allowed, True),
         (Unavailable("gone"), True),
         (CheckPermissionsResponse(HEADER), False),
     ):

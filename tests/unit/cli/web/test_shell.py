@@ -31,10 +31,8 @@ class Shell:
         yield self
 
     async def send(self, message):
-        """Take input; a hangup ends the shell."""
+        """Take input."""
         self.inputs.put_nowait(message)
-        if message.signal == "SIGHUP":
-            self.outputs.put_nowait(ExecOutput(exit_code=129))
 
     async def output(self):
         """Yield or raise what the test has queued."""
@@ -86,7 +84,7 @@ async def test_the_shell_relays_input_size_output_and_exit_code():
     assert shell.start.hang_up
 
 
-async def test_output_waits_for_browser_acks_and_a_disconnect_sends_sighup():
+async def test_output_waits_for_browser_acks_and_a_disconnect_ends_the_session():
     """Input still passes meanwhile, or Ctrl-C could not end a flood."""
     async with connect() as shell:
         for _ in range(3 * UNACKNOWLEDGED_OUTPUTS_MAX):
@@ -99,8 +97,7 @@ async def test_output_waits_for_browser_acks_and_a_disconnect_sends_sighup():
         shell.type(text="ack")
         await shell.to_browser.get()
         shell.from_browser.put_nowait({"type": "websocket.disconnect", "code": 1001})
-        assert await shell.inputs.get() == ExecInput(signal="SIGHUP")
-    assert shell.outputs.empty()
+    assert shell.start.hang_up
 
 
 async def test_a_cluster_refusal_is_shown_in_the_shell():
@@ -123,11 +120,9 @@ async def test_a_missing_service_or_invalid_size_fails_before_the_shell_starts(q
     [[{"text": "wide"}], [{"bytes": b"x" * 5_000}], [{"bytes": b"x"}] * (QUEUED_INPUTS_MAX + 1)],
     ids=["size", "large", "many"],
 )
-async def test_a_bad_resize_oversized_input_or_full_queue_ends_the_shell_with_sighup(messages):
+async def test_a_bad_resize_oversized_input_or_full_queue_ends_the_shell(messages):
     """Nothing is dropped silently."""
     async with connect() as shell:
         for message in messages:
             shell.type(**message)
         assert (await shell.read_ending()).startswith("Failed: ")
-    inputs = [shell.inputs.get_nowait() for _ in range(shell.inputs.qsize())]
-    assert inputs[-1] == ExecInput(signal="SIGHUP")

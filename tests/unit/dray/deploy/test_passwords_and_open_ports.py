@@ -53,8 +53,8 @@ def test_diffs_hide_passwords_unless_show_values_is_set(keys: str) -> None:
     assert all("2hunter" in str(text) for text in (*asked, view.to_json()))
 
 
-def test_a_password_in_an_unmasked_diff_from_an_older_scheduler_is_hidden() -> None:
-    """It sends only the plain values."""
+def test_a_password_in_an_unmasked_diff_is_hidden() -> None:
+    """The scheduler sends masked values only for some fields."""
     changes = SpecChange("environment.DB_PASS", "", "b"), SpecChange("environment.MODE", "a", "b")
     lines = change_lines("a", [ServiceChange("web", ChangeKind.REPLACED, changes=changes)])
     assert lines[1:] == ["    environment.DB_PASS: (hidden)", "    environment.MODE: a → b"]

@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.commands.status import _complete_diagnosis
-from dray.cli.views.diagnosis import derive_diagnosis
 from dray.cli.views.status_and_explain import ExplainView, StatusView
 from dray.cluster.ingress import PROXY
 from dray.cluster.port_reports import PortRefusal, ServicePorts, digest_ports
@@ -53,7 +52,6 @@ from dray.views import (
     ExplainServiceResponse,
     GetStatusResponse,
     LogLine,
-    Problem,
     Reboot,
     RebootPhase,
     RestartExplanation,
@@ -631,14 +629,6 @@ def test_explain_tells_one_crash_once_with_plain_log_lines(is_diagnosed):
     text = "\n".join(lines)
     assert (text.count(CAUSE), text.count("4 times"), text.count("booting")) == (1, 1, 1)
     assert "    giving up" in lines
-
-
-def test_an_older_schedulers_problems_are_shown_but_their_absence_is_not_health():
-    """It lists a failure only once that has lasted."""
-    problem = Problem("job", "shop/web", message="run 1 failed", next_step="dray logs shop/web")
-    lines = StatusView(GetStatusResponse(), NOW_S, diagnosis=derive_diagnosis([problem])).lines()
-    assert lines[2:4] == ["  Cause:   run 1 failed", "  Next:    dray logs shop/web"]
-    assert derive_diagnosis([]).verdict is Verdict.UNKNOWN
 
 
 def test_a_finished_service_with_the_ports_of_its_application_is_no_problem():
