@@ -20,7 +20,7 @@ usage: ./dev.sh VERB [ARGUMENTS]
   demo      a cluster on this machine, a Compose project on it, failures, and the end (--keep)
   test      the main suite (--all, --rest, --fast, --layer NAME, --coverage, -- PYTEST ARGUMENTS)
   lint      format and mend what can be mended, then run the static layers
-  mutate    find safety conditions whose removal no test notices (AREA..., --fresh)
+  mutate    find safety conditions whose removal no test notices (PATH..., --sample N, --fresh)
   proto     generate the code of the wire contract, then check its rules
   clients   generate and build the Go and TypeScript clients (go, typescript); needs Go, npm
   bench     run benchmarks (NAME...), or list them

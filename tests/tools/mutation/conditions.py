@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import collections
 import hashlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -34,6 +34,11 @@ class Mutant:
         """The name in reports and in the list of accepted survivors."""
         return f"{self.condition} -> {self.value}"
 
+    @property
+    def path(self) -> str:
+        """The module's path in the repository."""
+        return self.condition.partition(" ")[0]
+
 
 class _Wrapper(ast.NodeTransformer):
     """Replaces each given expression by `__probe__(condition, expression)`."""
@@ -45,35 +50,55 @@ class _Wrapper(ast.NodeTransformer):
         self.generic_visit(node)
         if node not in self._conditions:
             return node
-        arguments = [ast.Constant(self._conditions[node]), node]
-        return ast.copy_location(ast.Call(ast.Name(PROBE_NAME, ast.Load()), arguments, []), node)
+        probe = ast.copy_location(ast.Name(PROBE_NAME, ast.Load()), node)
+        name = ast.copy_location(ast.Constant(self._conditions[node]), node)
+        return ast.copy_location(ast.Call(probe, [name, node], []), node)
 
 
-def instrument(path: str, source: str, chosen: Collection[str]) -> tuple[ast.AST, list[Mutant]]:
-    """Return the module with probes in the chosen functions (all, if none), and their mutants."""
+def instrument(path: str, source: str | bytes) -> ast.Module:
+    """Return a module in which each condition of a function is passed through the probe."""
     module = ast.parse(source)
-    functions = list(_list_functions(module))
-    if unknown := set(chosen) - {function.name for function in functions}:
-        raise LookupError(f"{path} has no function {', '.join(sorted(unknown))}; see areas.py")
-    conditions, mutants = {}, []
-    counts: collections.Counter[str] = collections.Counter()
-    for function in functions:
-        if chosen and function.name not in chosen:
-            continue
+    named = _name_conditions(path, list_functions(module))
+    names = {node: name for _, conditions in named for node, name, _ in conditions}
+    return _Wrapper(names).visit(module)
+
+
+def list_mutants(
+    path: str, module: ast.Module, chosen: Collection[str]
+) -> Iterator[tuple[Function, list[tuple[ast.expr, Mutant]]]]:
+    """Yield each chosen function of a module with its mutants, and the condition of each."""
+    functions = (function for function in list_functions(module) if function.name in chosen)
+    for function, conditions in _name_conditions(path, functions):
         code = function.body[1:] if ast.get_docstring(function) else function.body
         digest = hashlib.sha256("".join(map(ast.dump, code)).encode()).hexdigest()[:16]
+        mutants = [
+            (node, Mutant(name, value, node.lineno, digest))
+            for node, name, values in conditions
+            for value in values
+        ]
+        yield function, mutants
+
+
+def _name_conditions(
+    path: str, functions: Iterable[Function]
+) -> Iterator[tuple[Function, list[tuple[ast.expr, str, list[bool]]]]]:
+    """Yield each function with its conditions, their names, and the values to force."""
+    counts: collections.Counter[str] = collections.Counter()
+    for function in functions:
+        conditions = []
         for node, values in _find_conditions(function).items():
             text = f"{path} {function.name}: {ast.unparse(node)}"
             counts[text] += 1
-            conditions[node] = text if counts[text] == 1 else f"{text} #{counts[text]}"
-            mutants += [Mutant(conditions[node], value, node.lineno, digest) for value in values]
-    return ast.fix_missing_locations(_Wrapper(conditions).visit(module)), mutants
+            name = text if counts[text] == 1 else f"{text} #{counts[text]}"
+            conditions.append((node, name, values))
+        yield function, conditions
 
 
-def _list_functions(scope: ast.Module | ast.ClassDef) -> Iterator[Function]:
+def list_functions(scope: ast.Module | ast.ClassDef) -> Iterator[Function]:
+    """Yield the functions and methods. A nested function is a part of the one around it."""
     for node in scope.body:
         if isinstance(node, ast.ClassDef):
-            yield from _list_functions(node)
+            yield from list_functions(node)
         elif isinstance(node, Function):
             yield node
 
@@ -81,11 +106,11 @@ def _list_functions(scope: ast.Module | ast.ClassDef) -> Iterator[Function]:
 def _find_conditions(function: Function) -> dict[ast.expr, list[bool]]:
     """Return each condition with the values to force, in the order of the source.
 
-    A guard is forced both ways. An operand is dropped: it is true in `and`, and false in `or`.
+    A whole one is forced both ways. An operand is dropped: true in `and`, and false in `or`.
     """
     nodes = list(ast.walk(function))  # parents come before their children
     asserted = {part for node in nodes if isinstance(node, ast.Assert) for part in ast.walk(node)}
-    found = {guard: [True, False] for node in nodes for guard in _list_guards(node)}
+    found = {test: [True, False] for node in nodes for test in _list_tests(node)}
     booleans = set(found)
     returns_boolean = function.returns is not None and ast.unparse(function.returns) == "bool"
     for node in nodes:
@@ -109,12 +134,12 @@ def _find_conditions(function: Function) -> dict[ast.expr, list[bool]]:
     }
 
 
-def _list_guards(node: ast.AST) -> list[ast.expr]:
+def _list_tests(node: ast.AST) -> list[ast.expr]:
     match node:
         case ast.If(test) | ast.While(test) | ast.IfExp(test):
             return [test]
-        case ast.comprehension(ifs=guards):
-            return guards
+        case ast.comprehension(ifs=tests):
+            return tests
         case ast.match_case(guard=guard) if guard:
             return [guard]
     return []

@@ -86,7 +86,7 @@ def _read_outcomes(
         while b"\n" not in received:
             is_readable = select.select([reader], [], [], POLL_INTERVAL_S)[0]
             chunk = os.read(reader, 1 << 16) if is_readable else None
-            # The time in which it waits for a CPU does not count: at nice 19 that may be minutes.
+            # The time in which it waits for a CPU does not count, so load decides nothing.
             slept_s += 0 if is_readable or _is_runnable(pid) else POLL_INTERVAL_S
             used_s = _read_cpu_time_s(pid) - started_s + slept_s
             if chunk == b"" or (chunk is None and used_s > timeout_s):

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import ast
 import importlib.machinery
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 from types import CodeType, ModuleType
 
-from tests.tools.mutation.conditions import PROBE_NAME, Mutant
+from tests.tools.mutation.conditions import PROBE_NAME, Mutant, instrument
 
 
 class Probe:
@@ -20,10 +19,9 @@ class Probe:
         seen: Each condition that was evaluated, with its real value.
     """
 
-    def __init__(self, modules: dict[Path, ast.AST]) -> None:
+    def __init__(self) -> None:
         self.mutant: Mutant | None = None
         self.seen: set[tuple[str, bool]] = set()
-        self._modules = modules
 
     def observe(self, condition: str, value: object) -> object:
         """Return the value of a condition, unless the mutant overrides it."""
@@ -33,8 +31,12 @@ class Probe:
             return self.mutant.value
         return value
 
-    def install(self) -> None:
-        """Serve the modules from now on; none of them may have been imported yet."""
+    def install(self, bytecode: Path) -> None:
+        """Serve dray's modules from now on; none of them may have been imported yet.
+
+        Their bytecode is kept apart, because a program that a test starts has no probe.
+        """
+        sys.pycache_prefix, sys.dont_write_bytecode = str(bytecode), False
         sys.meta_path.insert(0, self)
 
     def find_spec(
@@ -42,21 +44,20 @@ class Probe:
     ) -> importlib.machinery.ModuleSpec | None:
         """Return the spec of a module with probes, and leave other modules to Python."""
         spec = importlib.machinery.PathFinder.find_spec(name, path) if name[:5] == "dray." else None
-        tree = self._modules.get(Path(spec.origin).resolve()) if spec and spec.origin else None
-        if tree is None:
+        if spec is None or spec.origin is None:
             return None
-        spec.loader = _Loader(name, spec.origin, tree, self)
+        spec.loader = _Loader(name, spec.origin, self)
         return spec
 
 
 class _Loader(importlib.machinery.SourceFileLoader):
-    def __init__(self, name: str, path: str, tree: ast.AST, probe: Probe) -> None:
+    def __init__(self, name: str, path: str, probe: Probe) -> None:
         super().__init__(name, path)
-        self._tree = tree
         self._probe = probe
 
-    def get_code(self, fullname: str) -> CodeType:
-        return compile(self._tree, self.path, "exec", dont_inherit=True)
+    def source_to_code(self, data: bytes, path: str, *_: object, **__: object) -> CodeType:
+        tree = instrument(str(Path(path).resolve().relative_to(Path.cwd())), data)
+        return compile(tree, path, "exec", dont_inherit=True)
 
     def exec_module(self, module: ModuleType) -> None:
         setattr(module, PROBE_NAME, self._probe.observe)
