@@ -110,7 +110,7 @@ def main() -> int:
     result = about("cluster.idle_manager")
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        earlier = unpack(args.baseline, directory, (), ("host", "docker_api"))
+        earlier = unpack(args.baseline, directory)
         for tree in (earlier, ROOT):  # a daemon that compiles its modules keeps more memory
             for package in ("dray", "cli", "host", "node", "scheduler"):
                 compileall.compile_dir(tree / package, quiet=2)

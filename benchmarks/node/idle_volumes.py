@@ -91,11 +91,11 @@ def measure(
     """Return the CPU times of the baseline and of this checkout, over the same period."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        programs = unpack(baseline, directory / "programs", (), ("host", "docker_api"))
+        programs = unpack(baseline, directory / "programs")
         lab, sides = stack.enter_context(Lab.up(2)), []
         for host in lab.hosts:
             etcd = stack.enter_context(EtcdCluster(1, directory / host.name, hosts=[host]))
-            cluster = MixedCluster(lab, etcd, programs, "dray.cli")
+            cluster = MixedCluster(lab, etcd, programs)
             cluster.programs = {} if sides else cluster.earlier
             cluster.init(host)
             stack.enter_context(running(cluster, [host], [host]))

@@ -1,1 +1,1 @@
-"""What earlier releases offered, and whether it still works; one folder a release, never edited."""
+"""Tests that what earlier commits stored still opens, and that the previous main still works."""

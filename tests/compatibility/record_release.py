@@ -1,16 +1,18 @@
-"""Keep what this release offers and stores, for later ones to be held against.
+"""Records what this commit stores, so that later ones can be tested against it.
 
-    python -m tests.compatibility.record_release FOLDER
+    python -m tests.compatibility.record_release DIRECTORY
 
-Run it at the commit of the release, as root; the folder is `tests/compatibility/format_N`, or
-`format_N_COMMIT` for a later release of the same format. Its files are never changed afterwards.
+Run it as root at the commit of the release. The directory is `tests/compatibility/format_N_COMMIT`,
+and its files are never changed afterwards.
 """
 
 from __future__ import annotations
 
 import base64
 import json
+import shutil
 import sys
+import tarfile
 import tempfile
 from collections.abc import Iterable
 from pathlib import Path
@@ -19,7 +21,8 @@ from typing import Any, Final
 from tests.compatibility import replicated_volume_projects, stored_data_reader
 from tests.compatibility.sample_project import SHOP
 from tests.e2e.cluster import Cluster, cluster_on
-from tests.lab import Lab
+from tests.e2e.hosts import Machines, machines
+from tests.lab import Host, Lab
 from tests.lab.etcd import EtcdCluster
 from tests.lab.releases import CHECKOUT
 from tests.support.servers.git import PASSWORD, GitRemote
@@ -72,11 +75,84 @@ secrets: {password: {file: password}}
 END
 """
 _POOL_RECORDS: Final = ("pool/mount/owners/*", "pool/mount/snapshots/*/*/record.json")
+# What an administrator adds to the files that `dray init` has written, and a project to back up.
+_HOST: Final = r"""
+cat >>/etc/dray/node.toml <<END
+reserve_memory = "64MiB"
+log_retention_s = "720h"
+filter_every_packet = true
+labels = {disk = "ssd"}
+END
+printf 'lease_ttl_s = "8s"\nbackup_keep = 3\n' >>/etc/dray/scheduler.toml
+echo DRAY_NODE_TRANSFER_RATE=10MiB >/etc/dray/node.env
+echo DRAY_SCHEDULER_BACKUP_HOUR=4 >/etc/dray/scheduler.env
+printf 'host = ["192.0.2.1:7400"]\nformat = "json"\ninsecure = true\n' >/run/.config/dray/cli.toml
+"""
+_SAVED: Final = r"""
+mkdir -p /var/lib/backups /var/lib/shop && cd /var/lib/shop
+echo 'correct horse battery' >/var/lib/backups/passphrase
+echo secret >password
+cat >compose.yaml <<END
+services:
+  db:
+    image: dray-test/busybox:1
+    command: [sleep, 1d]
+    stop_grace_period: 0s
+    volumes: ["data:/data"]
+    secrets: [password]
+    deploy: {update_config: {monitor: 0s}}
+volumes: {data: {x-dray: {backup: {to: offsite, schedule: "0 3 1 1 *"}}}}
+secrets: {password: {file: password}}
+END
+"""
 
 
 def main(folder: Path) -> None:
     """Write all files."""
     folder.mkdir(exist_ok=True)
+    record_cluster(folder)
+    record_host(folder)
+
+
+def record_host(folder: Path) -> None:
+    """Write the settings, the context and the backups of a manager, and what they are read as."""
+    with Lab.up(1) as lab:
+        (host,) = lab.hosts
+        with machines(lab) as made:
+            made.dray(host, "init", "--no-encryption", "--name", "old", "--advertise", host.address)
+            _back_up(made, host)
+        host.exec(["sh", "-ec", _HOST])
+        with tarfile.open(folder / "host.tar.gz", "w:gz") as archive:
+            for name in ("node.toml", "node.env", "scheduler.toml", "scheduler.env"):
+                archive.add(host.outside_path(f"/etc/dray/{name}"), f"settings/{name}")
+            archive.add(host.outside_path("/run/.config/dray"), "config/dray")
+            archive.add(host.outside_path("/var/lib/backups"), "backups")
+    with tempfile.TemporaryDirectory() as scratch:
+        shutil.unpack_archive(folder / "host.tar.gz", scratch, filter="data")
+        rows = _lines(stored_data_reader.read_settings(Path(scratch)).items())
+    _write(folder / "settings.json", f"{{\n{rows}\n}}")
+
+
+def _back_up(made: Machines, host: Host) -> None:
+    """Save a volume and the cluster's state, each to a restic repository and to a file."""
+    host.exec(["sh", "-ec", _SAVED])
+    passphrase = "--passphrase-file /var/lib/backups/passphrase"
+    made.dray(host, *f"backup-target add offsite /var/lib/backups/restic {passphrase}".split())
+    made.dray(host, "up", "-f", "/var/lib/shop/compose.yaml", "--timeout", "90s")
+    made.dray(host, "exec", "shop/db", "sh", "-c", "echo kept >/data/word; ln -s word /data/link")
+    for command in (
+        "volume backup shop/data",
+        "stop shop/db",
+        "volume backup shop/data /var/lib/backups/data.tar",
+        "start shop/db",
+        "backup-target save-state offsite",
+        f"cluster save-state /var/lib/backups/cluster.backup {passphrase}",
+    ):
+        made.dray(host, *command.split())
+
+
+def record_cluster(folder: Path) -> None:
+    """Write the records of etcd, the files of two nodes and their containers."""
     with tempfile.TemporaryDirectory() as scratch, Lab.up(2) as lab:
         first, _ = lab.hosts
         with (
@@ -105,7 +181,7 @@ def _use(cluster: Cluster) -> None:
     cluster.dray("node", "label", "host2", "disk=ssd")
     cluster.up(_EXTRAS, "--timeout", "90s")
     cluster.dray("run", "extras/nightly")
-    cluster.dray("rebalance", "--automatic", "off")
+    cluster.dray("cluster", "rebalance", "--automatic", "off")
     cluster.try_dray("up", "-p", "broken", "-f", _broken(cluster), "--timeout", "5s")
     cluster.up("name: gone\nservices: {a: {image: dray-test/web:1}}", "--timeout", "60s")
     cluster.dray("down", "-p", "gone", "--timeout", "60s")

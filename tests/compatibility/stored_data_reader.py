@@ -6,24 +6,26 @@ import asyncio
 import base64
 import dataclasses
 import enum
+import json
 import tempfile
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+from dray.cli.base.settings import CliSettings
 from dray.cluster.directories import parse_manifest
 from dray.daemon.log import get_logger
 from dray.model import StoreRevision
 from dray.node.agent.disk import disk_format as stored
 from dray.node.fence.files import read_state
 from dray.node.runtime.docker.core.answers import container_from_inspect
+from dray.node.settings import NodeSettings
 from dray.node.volumes.pool.pool import POOL_DIRECTORY, Pool
 from dray.node.volumes.pool.records import read_owner
 from dray.node.volumes.pool.snapshots import Snapshots
+from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.store.core.codec import decode
 from dray.scheduler.store.interface import Item
-
-__all__ = ["changed", "plain", "read"]
 
 _FILES = {
     "identity.json": stored.unpack_identity,
@@ -54,6 +56,24 @@ def read(kept: Mapping[str, Any]) -> dict[str, Any]:
         for number, answer in enumerate(node["containers"], start=1):
             found[f"host{index}/container{number}"] = _read_container(answer)
     return found
+
+
+def read_settings(root: Path) -> dict[str, Any]:
+    """Return what the files of an unpacked `host.tar.gz` set; defaults may change."""
+    found: dict[str, Any] = {}
+    for kind in (NodeSettings, SchedulerSettings):
+        settings = kind.load([], {}, default_file=root / f"settings/{kind.program}.toml")
+        given = [setting.name for setting in settings.describe() if setting.source != "default"]
+        found[kind.program] = {name: plain(getattr(settings, name)) for name in given}
+    config = root / "config"
+    for name, environment in (
+        ("with context", {"XDG_CONFIG_HOME": str(config)}),
+        ("without context", {"HOME": str(root), "DRAY_CONFIG": str(config / "dray/cli.toml")}),
+    ):
+        client = plain(CliSettings.load({}, environment))
+        del client["environment"]
+        found[f"client {name}"] = client
+    return json.loads(json.dumps(found, default=lambda path: str(path).removeprefix(str(root))))
 
 
 def _read_container(answer: Mapping[str, Any]) -> dict[str, Any]:

@@ -20,24 +20,21 @@ from tests.compatibility.local_mount_project import (
     write_compose_file,
     write_sources,
 )
-from tests.compatibility.mixed_cluster import OLD_PACKAGES, unpack
+from tests.compatibility.mixed_cluster import EARLIER, FIRST, PREVIOUS, unpack
 from tests.contract.client.commands import run_command
 from tests.contract.client.directory_nodes import two_nodes
 from tests.support.builders import node_id
 
-FIRST = "3e6b784"
 WITHOUT_DIRECTORIES = ("6a298c4b", "8a848b55", "8eed1854")
 # From another computer, those releases refused all other kinds.
 COPYABLE = ("missing", "config", "ro-file", "ro-key", "ro-small", "ro-tree", "ro-empty", "replicas")
-COMMITS = (FIRST, *WITHOUT_DIRECTORIES, "70e288b2", "85678aa7", "df158fcf")
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
-@pytest.fixture(scope="module", params=COMMITS)
+@pytest.fixture(scope="module", params=(*EARLIER, PREVIOUS))
 def release(request, tmp_path_factory):
     """Give a commit, and the directory with its programs."""
-    packages = OLD_PACKAGES if request.param == FIRST else ()
-    return request.param, unpack(request.param, tmp_path_factory.mktemp("programs"), packages)
+    return request.param, unpack(request.param, tmp_path_factory.mktemp("programs"))
 
 
 async def deploy_with(release, made, file):
@@ -104,7 +101,7 @@ async def test_an_unchanged_up_stores_no_revision_and_moves_no_file(tmp_path, re
         before = await observe()
         assert {key.service for key in before[0]} == set(kinds)
         has_places = any(record.spec.local_paths for record in before[0].values())
-        assert has_places == (release[0] == "df158fcf")
+        assert has_places == (release[0] in ("df158fcf", PREVIOUS))
         status, _, messages = await run_command(rig.made, "up", "-d", "-f", file)
         assert status == 0, messages
         for now, then in zip(await observe(), before, strict=True):

@@ -25,7 +25,7 @@ from dray.scheduler.store.core.codec import decode
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.interface import Item
 
-RELEASES = sorted(Path(__file__).parent.glob("format_*"))
+RELEASES = sorted(file.parent for file in Path(__file__).parent.glob("format_*/stored.json"))
 CHECKOUT = "/srv"  # the recorded bind mounts are below it
 CALLERS = {
     "laptop": {},

@@ -161,7 +161,7 @@ def _make_python(prefix: Path) -> None:
             *("--python", python, "--target", str(prefix / SITE_PACKAGES)),
             *("-r", str(CHECKOUT / "pyproject.toml"), "--extra", "all"),
             *("-c", str(CHECKOUT / "requirements.lock")),
-            "pydantic-settings",  # for the daemons of earlier commits
+            *("pydantic-settings", "pyjwt"),  # for the daemons of earlier commits
         ]
     )
     compile_all = ("-I", "-m", "compileall", "-q", "-j", "0", "-x", "/tests?/")

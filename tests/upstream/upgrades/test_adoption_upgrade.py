@@ -8,9 +8,7 @@ from typing import Final
 import pytest
 
 from tests.compatibility import replicated_volume_projects
-from tests.compatibility.mixed_cluster import MixedCluster, list_running, unpack
-from tests.e2e.cluster import running
-from tests.lab.etcd import EtcdCluster
+from tests.compatibility.mixed_cluster import list_running, run_commit
 from tests.lab.fixtures import LabFactory
 
 OLD_COMMIT: Final = "8eed1854"
@@ -41,10 +39,9 @@ volumes: {data: {}}
 def test_backups_of_adopted_volumes_start_after_the_upgrade(
     lab_factory: LabFactory, tmp_path: Path
 ) -> None:
-    """Data is also found on a node that is not upgraded yet, and `down --volumes` keeps it."""
+    """They also get replicas, and `down --volumes` keeps their data."""
     lab = lab_factory(2)
     first, second = lab.hosts
-    programs = unpack(OLD_COMMIT, tmp_path / "programs", (), ("host", "docker_api"))
 
     def run_on(name: str, *command: str) -> str:
         run = ["docker", "run", "--rm", "-v", f"{name}:/d", "dray-test/busybox:1"]
@@ -52,42 +49,33 @@ def test_backups_of_adopted_volumes_start_after_the_upgrade(
 
     for name in ("shop_data", "shop_cart", "outer", "blog_data"):
         run_on(name, "touch", "/d/orders")
-    with EtcdCluster(1, tmp_path / "etcd", hosts=[first]) as etcd:
-        cluster = MixedCluster(lab, etcd, programs, "dray.cli")
-        cluster.init(first)
-        with running(cluster, [first], lab.hosts):
-            replicated_volume_projects.add_backup_target(cluster)
-            cluster.up(_SHOP, *replicated_volume_projects.WAIT)
-            before = list_running(lab)
+    with run_commit(OLD_COMMIT, lab, tmp_path) as cluster:
+        replicated_volume_projects.add_backup_target(cluster)
+        cluster.up(_SHOP, *replicated_volume_projects.WAIT)
+        before = list_running(lab)
 
-            cluster.programs = {}
-            cluster.schedulers[1].kill()
-            cluster.start_scheduler(first)
-            cluster.start_node(first)
-            cluster.wait_ready(2)
-            cluster.up(_BLOG, *replicated_volume_projects.WAIT)
-            assert "orders" in cluster.dray("exec", "blog/db", "ls", "/data")
-            assert not cluster.json("volume", "list-backups", "shop/data")
-            cluster.start_node(second)
-            cluster.wait(
-                lambda: bool(cluster.json("volume", "list-backups", "shop/data")),
-                "a scheduled backup",
-                deadline_s=150.0,
-                poll_s=5.0,
-            )
-            assert before.items() <= list_running(lab).items()
+        cluster.upgrade_stopped()
+        cluster.up(_BLOG, *replicated_volume_projects.WAIT)
+        assert "orders" in cluster.dray("exec", "blog/db", "ls", "/data")
+        cluster.wait(
+            lambda: bool(cluster.json("volume", "list-backups", "shop/data")),
+            "a scheduled backup",
+            deadline_s=150.0,
+            poll_s=5.0,
+        )
+        assert before.items() <= list_running(lab).items()
 
-            cluster.up(
-                _SHOP.replace("== host2", "!= none"), *replicated_volume_projects.WAIT
-            )  # allows a replica
-            cluster.dray("restart", "shop/cart", *replicated_volume_projects.WAIT)
-            replica = "ls /var/lib/dray/node/pool/mount/snapshots/shop_cart/*/subvolume/data/orders"
-            cluster.wait(
-                lambda: not first.exec(["sh", "-c", replica], check=False).returncode,
-                "a replica of the adopted volume",
-                deadline_s=90.0,
-                poll_s=1.0,
-            )
-            cluster.dray("down", "-p", "shop", "--volumes", *replicated_volume_projects.WAIT)
-            for name in ("shop_data", "shop_cart", "outer"):
-                assert run_on(name, "ls", "/d") == "orders\n"
+        cluster.up(
+            _SHOP.replace("== host2", "!= none"), *replicated_volume_projects.WAIT
+        )  # allows a replica
+        cluster.dray("restart", "shop/cart", *replicated_volume_projects.WAIT)
+        replica = "ls /var/lib/dray/node/pool/mount/snapshots/shop_cart/*/subvolume/data/orders"
+        cluster.wait(
+            lambda: not first.exec(["sh", "-c", replica], check=False).returncode,
+            "a replica of the adopted volume",
+            deadline_s=90.0,
+            poll_s=1.0,
+        )
+        cluster.dray("down", "-p", "shop", "--volumes", *replicated_volume_projects.WAIT)
+        for name in ("shop_data", "shop_cart", "outer"):
+            assert run_on(name, "ls", "/d") == "orders\n"

@@ -1,4 +1,4 @@
-"""A real cluster with every kind of local mount is upgraded, and rolled back."""
+"""A real cluster with every kind of local mount is upgraded, and where supported rolled back."""
 
 from __future__ import annotations
 
@@ -12,15 +12,13 @@ from tests.compatibility.local_mount_project import (
     write_compose_file,
     write_sources,
 )
-from tests.compatibility.mixed_cluster import MixedCluster, list_running, unpack
-from tests.lab.etcd import EtcdCluster
-
-EARLIER = "85678aa7"
+from tests.compatibility.mixed_cluster import PREVIOUS, list_running, run_commit
 
 
 @pytest.mark.timeout(400)
-def test_the_containers_of_a_real_cluster_survive_the_upgrade_and_a_rollback(lab_factory, tmp_path):
-    """This release's `dray up` also meets the earlier daemons."""
+@pytest.mark.parametrize("commit", ["85678aa7", PREVIOUS])
+def test_containers_with_local_mounts_survive_the_upgrade(commit, lab_factory, tmp_path):
+    """Neither an unchanged `dray up` nor a new revision moves a file."""
     lab = lab_factory(1)
     (host,) = lab.hosts
     # On the file system of Docker's volumes, so that single files are linked.
@@ -30,43 +28,23 @@ def test_the_containers_of_a_real_cluster_survive_the_upgrade_and_a_rollback(lab
     write_sources(outside / "site")
     write_compose_file(outside / "site", MOUNTS, **settings)
     up = ("up", "-f", f"{root}/site/compose.yaml", "--timeout", "150s")
-    with EtcdCluster(1, tmp_path / "etcd", hosts=[host]) as etcd:
-        cluster = MixedCluster(lab, etcd, unpack(EARLIER, tmp_path / "programs", ()), "dray.cli")
+    with run_commit(commit, lab, tmp_path) as cluster:
 
-        def switch_daemons(programs):
-            cluster.programs = programs
-            cluster.schedulers[1].kill()
-            cluster.start_scheduler(host)
-            cluster.nodes[1].kill()
-            cluster.start_node(host)
-            cluster.wait_ready(1)
-
-        def check_unchanged_up(programs):
-            cluster.programs = programs
+        def check_up_changes_nothing():
             cluster.dray(*up, limit_s=180)
             assert (list_running(lab), list_files(outside)) == before
 
-        try:
-            cluster.init(host)
-            cluster.start_scheduler(host)
-            cluster.start_node(host)
-            cluster.wait_ready(1)
-            cluster.dray(*up, limit_s=180)
-            before = list_running(lab), list_files(outside)
-            assert len(before[0]) == len(MOUNTS) + 1
-            check_unchanged_up({})
-            switch_daemons({})
-            check_unchanged_up({})
+        cluster.dray(*up, limit_s=180)
+        before = list_running(lab), list_files(outside)
+        assert len(before[0]) == len(MOUNTS) + 1
+        cluster.upgrade_stopped()
+        check_up_changes_nothing()
 
-            # A new revision of each service stores its places.
-            write_compose_file(outside / "site", MOUNTS, **settings, deploy={"labels": ["a=1"]})
-            before = before[0], list_files(outside)
-            check_unchanged_up({})
-            check_unchanged_up({})
-            switch_daemons(cluster.earlier)
-            check_unchanged_up(cluster.earlier)
-        except Exception as error:
-            error.add_note(cluster.ends_of_logs())
-            raise
-        finally:
-            cluster.end()
+        # A new revision of each service stores its places.
+        write_compose_file(outside / "site", MOUNTS, **settings, deploy={"labels": ["a=1"]})
+        before = before[0], list_files(outside)
+        check_up_changes_nothing()
+        check_up_changes_nothing()
+        if commit == PREVIOUS:
+            cluster.switch(cluster.earlier, host)
+            check_up_changes_nothing()

@@ -118,20 +118,38 @@ def list_etcd_versions(world):
     return {member["version"] for member in json.loads(world.dray("status --format json"))["etcd"]}
 
 
-def test_a_pre_bundle_cluster_is_upgraded_while_its_daemons_are_stopped(world, bundle):
-    """Then etcd goes from Debian's 3.5.16 through the latest 3.5 to 3.6."""
-    manifest = read_manifest(bundle)
-    units = {
-        number: "dray-node" + " dray-scheduler" * (number <= MANAGERS)
-        for number in range(1, LOADED + 1)
-    }
-    for number, names in units.items():
-        world.on(number, f"systemctl stop {names}")
-    for number, names in units.items():
+def test_a_pre_bundle_cluster_takes_the_stopped_upgrade(world, bundle):
+    """Only the singletons may restart, since nothing renews their leases meanwhile."""
+
+    def list_web_containers():
+        return [line for line in world.list_containers(LOADED) if "web" in line]
+
+    before = list_web_containers()
+    assert len(before) == LOADED
+    for number in range(1, MANAGERS + 1):
+        world.on(number, "systemctl stop dray-scheduler")
+    for number in range(1, LOADED + 1):
+        world.on(number, "systemctl stop dray-node")
+    for number in range(1, LOADED + 1):
         install_by_hand(world, number, bundle, "--activate --force")
-        world.on(number, f"systemctl start {names}")
-    wait_for(lambda: len(world.read_versions()) == LOADED, "all nodes are back", deadline_s=180)
-    output = world.dray(f"cluster upgrade {bundle}")
+    for number in range(1, LOADED + 1):
+        world.on(number, "systemctl start dray-node" + " dray-scheduler" * (number <= MANAGERS))
+    wait_for(
+        lambda: len(world.read_versions()) == LOADED,
+        "all nodes are connected",
+        deadline_s=180,
+        poll_s=1,
+        ignore=(AssertionError,),
+    )
+    world.on(1, "dray up")
+    assert list_web_containers() == before
+
+
+def test_the_next_upgrade_brings_etcd_up_to_date(world, bundle):
+    """Etcd goes from Debian's 3.5.16 through the latest 3.5 to 3.6."""
+    manifest = read_manifest(bundle)
+    with world.undisturbed(LOADED):
+        output = world.dray(f"cluster upgrade {bundle}")
     assert {*world.read_versions().values()} == {manifest.version}
     assert output.index(manifest.etcd_versions[0]) < output.index(manifest.etcd_versions[1])
     assert list_etcd_versions(world) == {manifest.etcd_versions[-1]}
