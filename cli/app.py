@@ -41,7 +41,8 @@ def main(
         sys.stdin = open(os.devnull, encoding="utf-8")  # noqa: SIM115 - it stays open
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors="replace")  # a file's name may have bytes that are not UTF-8
+            # Only a file's name can fail to encode: it may have bytes that are not UTF-8.
+            stream.reconfigure(encoding="utf-8", errors="replace")
     try:
         status = _parse_and_run(sys.argv[1:] if arguments is None else arguments, environment)
         sys.stdout.flush()

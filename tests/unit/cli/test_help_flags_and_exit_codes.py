@@ -389,16 +389,12 @@ def test_repr_is_never_called_on_a_response(monkeypatch: pytest.MonkeyPatch) -> 
     assert session.call_cluster(context, question) is answer
 
 
-@pytest.mark.parametrize("is_terminal", [False, True])
-def test_unencodable_characters_are_replaced_only_on_a_terminal(
-    monkeypatch: pytest.MonkeyPatch, is_terminal: bool
-) -> None:
-    """A file gets every character; a terminal what it can show."""
+def test_output_is_utf8_and_undecodable_bytes_are_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The locale changes no value, and the name of a file fails no command."""
     written = io.BytesIO()
     stream = io.TextIOWrapper(written, encoding="ascii")
-    monkeypatch.setattr(stream, "isatty", lambda: is_terminal)
     monkeypatch.setattr(sys, "stdout", stream)
     main(["--version"], {})
-    print("é", end="")
+    print("é\udcff", end="")
     stream.flush()
-    assert written.getvalue().endswith(b"?" if is_terminal else "é".encode())
+    assert written.getvalue().endswith("é?".encode())
