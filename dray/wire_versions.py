@@ -1,12 +1,36 @@
-"""Lists what each minor version of the wire protocol added.
+"""Decides which releases work together: each one works with the release before it.
 
-A peer has an addition if its `wire_minor` is at least that number. To add a version, append a
-member with the next number. Additions that are released together share one.
+Where two programs meet, the newer one checks the other. No other code compares versions.
 """
 
 from __future__ import annotations
 
 import enum
+from typing import Final
+
+from dray.errors import FailedPrecondition
+
+WIRE_MINOR: Final = 21  # raise it in each release that changes what programs send to each other
+WIRE_MINOR_MIN: Final = WIRE_MINOR - 1
+STOPPED_UPGRADE_HINT: Final = (
+    "stop its daemons, install this release, and start them again; "
+    'see "Upgrade across several releases" in the manual'
+)
+
+
+def find_version_gap(
+    peer: str, wire_minor: int, hint: str = STOPPED_UPGRADE_HINT
+) -> FailedPrecondition | None:
+    """Return the error for a peer that is too old; None: it works with this release.
+
+    Args:
+        peer: How the message names it, such as "node host1".
+        wire_minor: The version that it speaks.
+        hint: How to upgrade it.
+    """
+    if wire_minor >= WIRE_MINOR_MIN:
+        return None
+    return FailedPrecondition(f"{peer} is more than one release of dray behind", hint=hint)
 
 
 class WireMinor(enum.IntEnum):

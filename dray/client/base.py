@@ -16,6 +16,7 @@ from dray.clock import Clock, SystemClock
 from dray.errors import FailedPrecondition
 from dray.names import ClusterId, RandomIds, TaskId, id_bytes
 from dray.tls import Tls
+from dray.wire_versions import WIRE_MINOR, find_version_gap
 
 
 class ClientCore:
@@ -67,6 +68,7 @@ class ClientCore:
         self.public_addresses: tuple[str, ...] = ()  # likewise
         self._on_behalf_of_task_id = id_bytes(for_task) if for_task else b""
         self._web_session = web_session
+        self._is_version_checked = False
 
     async def __aenter__(self) -> Self:
         return self
@@ -91,10 +93,11 @@ class ClientCore:
             version=__version__,
             for_task=self._on_behalf_of_task_id,
             web_session=self._web_session,
+            wire_minor=WIRE_MINOR,
         )
 
     def note(self, header: views.ResponseHeader | None) -> None:
-        """Record the cluster id of the first response; raise if a later one differs."""
+        """Record a response's header; raise if it is another cluster's or too old a release's."""
         if header is None or header.cluster_id is None:
             return
         if self.cluster_id is None:
@@ -106,3 +109,11 @@ class ClientCore:
             )
         self.scheduler_addresses = header.scheduler_addresses
         self.public_addresses = header.public_addresses
+        if header.wire_minor:
+            self._check_version(header.wire_minor)
+
+    def _check_version(self, wire_minor: int) -> None:
+        """Raise `FailedPrecondition` if the scheduler in use is too old for this client."""
+        if error := find_version_gap(f"the scheduler at {self.channels.host}", wire_minor):
+            raise error
+        self._is_version_checked = True

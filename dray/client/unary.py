@@ -15,7 +15,7 @@ from dray.api.v1 import cluster_pb2, types_pb2
 from dray.client.base import ClientCore
 from dray.cluster.running_images import RunningImage
 from dray.convert import from_proto
-from dray.errors import DrayError, ErrorCode
+from dray.errors import DrayError, ErrorCode, PermissionDenied
 from dray.names import RequestId, id_bytes
 
 LIST_ITEMS_MAX: Final = 1_000_000  # items of one list in memory; more: ask by project or node
@@ -66,6 +66,25 @@ class UnaryCalls(ClientCore):
         )
 
     async def _call_raw(self, request: Any, *, is_write: bool = False, extra_s: float = 0.0) -> Any:
+        """Make one RPC and return the raw reply, unless the scheduler is too old.
+
+        An older scheduler would ignore the options that it does not know, so a write waits for the
+        check. A read needs no further call, unless its response does not name the version.
+        """
+        if is_write:
+            await self._fetch_version()
+        message = await self._send(request, is_write=is_write, extra_s=extra_s)
+        await self._fetch_version()
+        return message
+
+    async def _fetch_version(self) -> None:
+        """Check the scheduler's version, unless a response has named it."""
+        if not self._is_version_checked:
+            with contextlib.suppress(PermissionDenied):  # the caller's own call is refused too
+                info = await self._send(cluster_pb2.GetClusterInfoRequest())
+                self._check_version(info.wire_minor)
+
+    async def _send(self, request: Any, *, is_write: bool = False, extra_s: float = 0.0) -> Any:
         """Make one RPC and return the raw reply, after checking its header."""
         request.header.CopyFrom(self.header())
         method = request.DESCRIPTOR.name.removesuffix("Request")

@@ -67,27 +67,20 @@ class Hello:
             refused as a clone.
         generation: Generation of the cluster that it last knew; 0: none.
         wire_minor: Minor version of the wire that it speaks (proto/README.md).
-        min_version: Oldest version of dray that it can work with, "0.3.0"; empty: any.
         epoch: Highest epoch that it has seen; None: none.
-        assignment_mod_revision: Store revision of the assignment that it holds. None: it holds
-            none.
-        assignment_epoch: Epoch of the assignment that it holds. None: it holds none.
         last_leader: What the node's probes find of the host of the leader that it last knew, read
             before it learnt of this one. None: it knew none.
         last_leader_epoch: Epoch of that leader.
         is_new: The node starts for the first time and asks to be registered; else an id that is not
             registered is refused.
         assignment_digest: SHA-256 of the assignment that it holds, with its revisions and projects.
-            Empty: it holds none, or does not know `AssignmentUnchanged`.
+            Empty: it holds none.
     """
 
     node: NodeInfo
     generation: int = 0
     wire_minor: int = 0
-    min_version: str = ""
     epoch: Epoch | None = None
-    assignment_mod_revision: StoreRevision | None = None
-    assignment_epoch: Epoch | None = None
     last_leader: WitnessEvidence | None = None
     last_leader_epoch: Epoch | None = None
     is_new: bool = False
@@ -623,9 +616,7 @@ class RefusedReason(enum.Enum):
     CLONE = 2
     """A stream with the same node id and a higher life is up."""
     TOO_OLD = 3
-    """The node's version is below the cluster's `min_version`."""
-    LEADER_TOO_OLD = 4
-    """The leader's version is below the node's `min_version`."""
+    """The node's release is more than one behind the leader's."""
     NAME_TAKEN = 5
     """The node's name belongs to another node."""
     NOT_REGISTERED = 6

@@ -30,8 +30,8 @@ from dray.convert.wire import (
     MESSAGE_BYTES_MAX,
     PAGE_ITEMS_MAX,
     SERVICE_SPEC_BYTES_MAX,
-    WIRE_MINOR,
 )
+from dray.wire_versions import WIRE_MINOR
 
 __all__ = [
     "CHUNK_BYTES_MAX",

@@ -1,4 +1,4 @@
-"""Defines the wire protocol's minor version and size limits, as listed in proto/README.md.
+"""Defines the wire protocol's size limits, as listed in proto/README.md.
 
 Both sides enforce the limits: a sender never exceeds them, and a receiver rejects what does.
 """
@@ -8,9 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from dray.errors import InvalidRequest
-from dray.wire_versions import WireMinor
 
-WIRE_MINOR: Final = int(max(WireMinor))  # the version that this release speaks
 MESSAGE_BYTES_MAX: Final = 4_194_304  # gRPC's own default of what a receiver takes
 PAGE_ITEMS_MAX: Final = 1_000  # items of one page: about 1 MiB of tasks, well below a message
 CHUNK_BYTES_MAX: Final = 65_536  # a chunk of output, logs or an archive; small for flow control

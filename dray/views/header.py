@@ -28,8 +28,9 @@ class ResponseHeader:
         scheduler_addresses: Addresses of the running schedulers, "10.0.0.1:7400"; at most 16. Empty
             before `wire_minor` 8.
         public_addresses: Where clients outside the cluster's network reach the managers, from the
-            label `public-address`: "203.0.113.1:7400"; at most 16. Empty: none has it, or the
-            scheduler is older.
+            label `public-address`: "203.0.113.1:7400"; at most 16. Empty: none has it.
+        wire_minor: Minor version of the wire that the scheduler speaks. 0: one before 21;
+            `GetClusterInfo` has it.
     """
 
     cluster_id: ClusterId | None = None
@@ -40,6 +41,7 @@ class ResponseHeader:
     warnings: tuple[str, ...] = ()
     scheduler_addresses: tuple[str, ...] = ()
     public_addresses: tuple[str, ...] = ()
+    wire_minor: int = 0
 
 
 NO_HEADER = ResponseHeader()

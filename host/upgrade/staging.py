@@ -19,9 +19,11 @@ from dray.bundle.running import list_bundled_etcd
 from dray.client import ClientLimits
 from dray.cluster.upgrades import UpgradeOrder
 from dray.errors import (
+    DeadlineExceeded,
     DrayError,
     FailedPrecondition,
     InvalidRequest,
+    PermissionDenied,
     ResourceExhausted,
     Unavailable,
 )
@@ -37,9 +39,12 @@ from dray.host.upgrade.local_host import (
 from dray.host.upgrade.switch import StepFailed, detect_trials
 from dray.machine.upgrade_job import JOB_MODULE, UpgradeJob
 from dray.units import format_bytes
+from dray.wire_versions import find_version_gap
 
 DOWNLOAD_ROUNDS: Final = 5  # over all schedulers, which may be restarting
 DOWNLOAD_RETRY_INTERVAL_S: Final = 3.0
+_VERSION_CHECK_LIMITS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=1.0)
+_PRINT_WIRE_MINOR: Final = "from dray.convert import WIRE_MINOR; print(WIRE_MINOR)"  # any release
 _NODE_MODULES: Final = (
     *("dray.cli.app", "dray.node.__main__", "dray.node.server", "dray.node.dns.child"),
     *("dray.node.fence.process", "dray.node.guard.process"),
@@ -109,6 +114,7 @@ async def check_release(layout: HostLayout, version: str) -> None:
         )
     python = str(directory / "bin/python")
     try:
+        await _check_release_version(python, version)
         status, output = await run_command(python, "-P", "-m", JOB_MODULE, "self-test", version)
     except OSError as error:
         raise FailedPrecondition(f"cannot run {python}: {error.strerror}") from error
@@ -116,15 +122,39 @@ async def check_release(layout: HostLayout, version: str) -> None:
         raise StepFailed(f"dray {version} failed its self-test; nothing was restarted", output)
 
 
+async def _check_release_version(python: str, version: str) -> None:
+    """Refuse a rollback to a release that cannot run beside this one.
+
+    A release that does not print its version is left to its self-test, which explains more.
+    """
+    _, output = await run_command(python, "-P", "-c", _PRINT_WIRE_MINOR)
+    hint = "a cluster cannot return to it"
+    if output.isdecimal() and (error := find_version_gap(version, int(output), hint)):
+        raise error
+
+
+async def _check_cluster_version(layout: HostLayout) -> None:
+    """Refuse a cluster that is too old for this release, which its own release cannot know.
+
+    The client makes the check. If no scheduler responds, the daemons do when they connect.
+    """
+    settings = await asyncio.to_thread(read_node_settings, layout)
+    for address in settings.scheduler:
+        with contextlib.suppress(Unavailable, DeadlineExceeded, PermissionDenied):
+            async with open_node_client(settings, address, _VERSION_CHECK_LIMITS) as client:
+                await client.get_cluster_info()
+            return
+
+
 def run_self_test(layout: HostLayout, version: str) -> None:
     """Load this release's daemons and their settings, which also fills the page cache. Blocks.
 
     Raises:
-        DrayError: Something would keep a daemon from starting.
+        DrayError: Something would keep a daemon from starting, or from joining the cluster.
     """
     if version != __version__:
         raise FailedPrecondition(f"its programs have the version {__version__}")
-    read_node_settings(layout)
+    asyncio.run(_check_cluster_version(layout))
     is_manager = "scheduler" in list_daemon_names(layout)
     for module in (*_NODE_MODULES, *(_MANAGER_MODULES if is_manager else ())):
         importlib.import_module(module)

@@ -81,8 +81,8 @@ from dray.tls import Tls, client_channel
 from dray.utils.backoff import Backoff
 from dray.utils.grpc_text import describe_grpc_failure
 from dray.views import EntryConfig
+from dray.wire_versions import find_version_gap
 
-MIN_SCHEDULER_VERSION: Final = "0.0.1"  # oldest version of dray that this node can work with
 CONNECT_TIMEOUT_S: Final = 5.0  # for the response to a Hello
 UNRESPONSIVE_HOST_TIMEOUT_S: Final = 2.0  # the same if gossip cannot reach the scheduler's host
 WRITE_TIMEOUT_S: Final = 30.0  # a leader that does not read for this long is disconnected
@@ -325,6 +325,9 @@ class Session:
             kind = response.WhichOneof("message")
             raise PeerMisbehaved(f"its first message is {kind}", retryable=True)
         epoch = self._check_epoch(response)
+        if error := find_version_gap(f"the leader at {address}", message.wire_minor):
+            self._parts.log.error("the leader is refused", error=str(error))
+            return _Disconnect(retry_delay_s=REFUSED_RETRY_DELAY_S, reason="it is too old")
         await self._on_welcome(address, message, ClusterId(id_text(response.cluster_id)), epoch)
         self.connection = LeaderConnection(address, channel, epoch)
         self._parts.log.info(
@@ -335,7 +338,6 @@ class Session:
         return await self._run_stream(inbox, address, epoch)
 
     def _build_hello(self) -> Hello:
-        assignment = None if self._agent.assigned is None else self._agent.assigned.assignment
         probe_result, epoch = None, None
         if self._last_leader is not None:
             node_id, address, epoch = self._last_leader
@@ -344,10 +346,7 @@ class Session:
             self._parts.build_node_info(self.identity.life),
             0 if self.config is None else self.config.cluster.generation,
             WIRE_MINOR,
-            MIN_SCHEDULER_VERSION,
             self.identity.epoch,
-            None if assignment is None else assignment.mod_revision,
-            None if assignment is None else assignment.epoch,
             probe_result,
             None if probe_result is None else epoch,
             is_new=self.identity.cluster_id is None,

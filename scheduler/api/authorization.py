@@ -25,8 +25,9 @@ from dray.scheduler.nodes.roles import scheduler_hosts
 from dray.scheduler.state.core.lookup import project_of_request
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role
+from dray.wire_versions import find_version_gap
 
-_VERSION_PARTS_MAX: Final = 4
+_WIRE_MINOR_WITHOUT_HEADER: Final = 20  # the last one whose clients do not send it
 
 Rechecks: TypeAlias = list[Callable[[], None]]
 """The checks to repeat while a stream is open."""
@@ -83,7 +84,7 @@ class CallAuthorizer:
 
         Raises:
             PermissionDenied: The caller may not make this call.
-            DrayError: The client means another cluster, or is too old.
+            DrayError: The client means another cluster, or it or the leader is too old.
         """
         fields = extract_request_fields(request, project_of_request(request))
         environment = self._environment
@@ -102,8 +103,8 @@ class CallAuthorizer:
             is_from_task = caller.task_access is not None
             line.is_routine = is_from_task and Rule.TASK_READ in rpc.rules  # polled by its socket
             line.add(**extract_task_fields(request, self._find_slot, is_from_task=is_from_task))
-            header = request.header
-            _check_header(environment.mirror.snapshot, header.cluster_id, header.version)
+            _check_cluster_id(environment.mirror.snapshot, request.header.cluster_id)
+            _check_versions(environment.mirror.snapshot, request.header)
             _authorize_request(caller, rpc, request)
 
             def authorize_late(project: str) -> None:
@@ -192,11 +193,11 @@ def _authorize_request(caller: Caller, rpc: Rpc, request: Any) -> None:
     rpc.authorize(caller, project_of_request(request), node if isinstance(node, str) else "")
 
 
-def _check_header(snapshot: Snapshot, cluster_id: bytes, version: str) -> None:
-    """Refuse a client that expects another cluster, or is too old for this one.
+def _check_cluster_id(snapshot: Snapshot, cluster_id: bytes) -> None:
+    """Refuse a client that expects another cluster.
 
     Raises:
-        FailedPrecondition: It is one of the two.
+        FailedPrecondition: It does.
         InvalidRequest: The cluster's id is malformed.
     """
     if cluster_id:
@@ -208,22 +209,17 @@ def _check_header(snapshot: Snapshot, cluster_id: bytes, version: str) -> None:
                 f"this is cluster {snapshot.cluster.cluster_id}, not {expected}",
                 hint="pass a scheduler of the intended cluster with --host",
             )
-    minimum = snapshot.cluster.min_version
-    if version and minimum and _parse_version(version) < _parse_version(minimum):
-        raise FailedPrecondition(
-            f"dray {version} is older than {minimum}, the oldest version that this cluster accepts",
-            hint="upgrade the client",
-        )
 
 
-def _parse_version(version: str) -> tuple[int, ...]:
-    """Return the numbers at the beginning of a version: "0.3.1.dev0" is (0, 3, 1)."""
-    numbers = []
-    for part in version.split(".")[:_VERSION_PARTS_MAX]:
-        if not part.isdecimal():
-            break
-        numbers.append(int(part))
-    return tuple(numbers)
+def _check_versions(snapshot: Snapshot, header: Any) -> None:
+    """Raise `FailedPrecondition` if the client's dray or the leader's is too old for this one."""
+    if header.version:  # otherwise a program speaks the API itself
+        wire_minor = header.wire_minor or _WIRE_MINOR_WITHOUT_HEADER
+        if error := find_version_gap("this client", wire_minor, "upgrade it"):
+            raise error
+    leader = snapshot.leader and snapshot.schedulers.get(snapshot.leader.record.scheduler_id)
+    if leader and (error := find_version_gap(f"the leader at {leader.address}", leader.wire_minor)):
+        raise error
 
 
 def extract_request_fields(request: Any, project: str) -> dict[str, str]:

@@ -469,7 +469,10 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             return m.NotLeader()  # the store is unavailable: the node retries
         for _ in range(REGISTER_ATTEMPTS_MAX):
             snapshot = self._get_snapshot()
-            refused = check_hello(hello, snapshot.cluster, streams.epoch, self._identity.version)
+            refused = check_hello(hello, snapshot.cluster, streams.epoch)
+            is_known = hello.node.node_id in snapshot.nodes
+            if is_known and refused and refused.reason is m.RefusedReason.TOO_OLD:
+                streams.observations.record_too_old(hello.node.node_id, refused.message)
             now_unix_s = self._clock.unix_s()
             result = refused or find_or_register(
                 hello,

@@ -24,6 +24,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Store, StoreStatus
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import ResponseHeader
+from dray.wire_versions import WIRE_MINOR
 
 WARNINGS_MAX: Final = 100
 _NODES_PER_YIELD: Final = 20  # of 330 tasks each: 10 ms
@@ -233,4 +234,5 @@ def response_header(
         warnings[:WARNINGS_MAX],
         snapshot.scheduler_addresses,
         snapshot.public_addresses,
+        WIRE_MINOR,
     )

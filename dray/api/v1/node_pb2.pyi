@@ -59,9 +59,7 @@ class _RefusedReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Refused
     REFUSED_REASON_CLONE: _RefusedReason.ValueType  # 2
     """A stream with the same node id and a higher life is up."""
     REFUSED_REASON_TOO_OLD: _RefusedReason.ValueType  # 3
-    """The node's version is below the cluster's `min_version`."""
-    REFUSED_REASON_LEADER_TOO_OLD: _RefusedReason.ValueType  # 4
-    """The leader's version is below the node's `min_version`."""
+    """The node's release is more than one behind the leader's."""
     REFUSED_REASON_NAME_TAKEN: _RefusedReason.ValueType  # 5
     """The node's name belongs to another node."""
     REFUSED_REASON_NOT_REGISTERED: _RefusedReason.ValueType  # 6
@@ -85,9 +83,7 @@ REFUSED_REASON_WRONG_CLUSTER: RefusedReason.ValueType  # 1
 REFUSED_REASON_CLONE: RefusedReason.ValueType  # 2
 """A stream with the same node id and a higher life is up."""
 REFUSED_REASON_TOO_OLD: RefusedReason.ValueType  # 3
-"""The node's version is below the cluster's `min_version`."""
-REFUSED_REASON_LEADER_TOO_OLD: RefusedReason.ValueType  # 4
-"""The leader's version is below the node's `min_version`."""
+"""The node's release is more than one behind the leader's."""
 REFUSED_REASON_NAME_TAKEN: RefusedReason.ValueType  # 5
 """The node's name belongs to another node."""
 REFUSED_REASON_NOT_REGISTERED: RefusedReason.ValueType  # 6
@@ -465,10 +461,7 @@ class Hello(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     WIRE_MINOR_FIELD_NUMBER: _builtins.int
-    MIN_VERSION_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
-    ASSIGNMENT_MOD_REVISION_FIELD_NUMBER: _builtins.int
-    ASSIGNMENT_EPOCH_FIELD_NUMBER: _builtins.int
     LAST_LEADER_FIELD_NUMBER: _builtins.int
     LAST_LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     IS_NEW_FIELD_NUMBER: _builtins.int
@@ -477,20 +470,12 @@ class Hello(_message.Message):
     """Generation of the cluster that it last knew; 0: none."""
     wire_minor: _builtins.int
     """Minor version of the wire that it speaks (proto/README.md)."""
-    min_version: _builtins.str
-    """Oldest version of dray that it can work with, "0.3.0"; empty: any."""
-    assignment_mod_revision: _builtins.int
-    """Store revision of the assignment that it holds. Absent: it holds none.
-    python: type=StoreRevision
-    """
     is_new: _builtins.bool
     """The node starts for the first time and asks to be registered; else an id that is not registered
     is refused.
     """
     assignment_digest: _builtins.bytes
-    """SHA-256 of the assignment that it holds, with its revisions and projects. Empty: it holds none,
-    or does not know `AssignmentUnchanged`.
-    """
+    """SHA-256 of the assignment that it holds, with its revisions and projects. Empty: it holds none."""
     @_builtins.property
     def node(self) -> _state_pb2.NodeInfo:
         """The node. A stream with a higher boot number replaces one with a lower; the lower is refused as
@@ -500,10 +485,6 @@ class Hello(_message.Message):
     @_builtins.property
     def epoch(self) -> _state_pb2.Epoch:
         """Highest epoch that it has seen; absent: none."""
-
-    @_builtins.property
-    def assignment_epoch(self) -> _state_pb2.Epoch:
-        """Epoch of the assignment that it holds. Absent: it holds none."""
 
     @_builtins.property
     def last_leader(self) -> _state_pb2.WitnessEvidence:
@@ -521,22 +502,17 @@ class Hello(_message.Message):
         node: _state_pb2.NodeInfo | None = ...,
         generation: _builtins.int = ...,
         wire_minor: _builtins.int = ...,
-        min_version: _builtins.str = ...,
         epoch: _state_pb2.Epoch | None = ...,
-        assignment_mod_revision: _builtins.int | None = ...,
-        assignment_epoch: _state_pb2.Epoch | None = ...,
         last_leader: _state_pb2.WitnessEvidence | None = ...,
         last_leader_epoch: _state_pb2.Epoch | None = ...,
         is_new: _builtins.bool = ...,
         assignment_digest: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_assignment_mod_revision", b"_assignment_mod_revision", "assignment_epoch", b"assignment_epoch", "assignment_mod_revision", b"assignment_mod_revision", "epoch", b"epoch", "last_leader", b"last_leader", "last_leader_epoch", b"last_leader_epoch", "node", b"node"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "last_leader", b"last_leader", "last_leader_epoch", b"last_leader_epoch", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_assignment_mod_revision", b"_assignment_mod_revision", "assignment_digest", b"assignment_digest", "assignment_epoch", b"assignment_epoch", "assignment_mod_revision", b"assignment_mod_revision", "epoch", b"epoch", "generation", b"generation", "is_new", b"is_new", "last_leader", b"last_leader", "last_leader_epoch", b"last_leader_epoch", "min_version", b"min_version", "node", b"node", "wire_minor", b"wire_minor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_digest", b"assignment_digest", "epoch", b"epoch", "generation", b"generation", "is_new", b"is_new", "last_leader", b"last_leader", "last_leader_epoch", b"last_leader_epoch", "node", b"node", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__assignment_mod_revision: _TypeAlias = _typing.Literal["assignment_mod_revision"]  # noqa: Y015
-    _WhichOneofArgType__assignment_mod_revision: _TypeAlias = _typing.Literal["_assignment_mod_revision", b"_assignment_mod_revision"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__assignment_mod_revision) -> _WhichOneofReturnType__assignment_mod_revision | None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Hello: _TypeAlias = Hello  # noqa: Y015
 

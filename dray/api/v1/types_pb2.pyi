@@ -130,14 +130,13 @@ class RequestHeader(_message.Message):
     CALLER_FIELD_NUMBER: _builtins.int
     FOR_TASK_FIELD_NUMBER: _builtins.int
     WEB_SESSION_FIELD_NUMBER: _builtins.int
+    WIRE_MINOR_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the caller means; another one refuses (FAILED_PRECONDITION). Empty:
     whichever answers, for a first contact.
     """
     version: _builtins.str
-    """Version of the caller's dray, "0.3.1". Older than the cluster's `min_version`: refused.
-    Empty: a program that speaks the API itself.
-    """
+    """Version of the caller's dray, "0.3.1". Empty: a program that speaks the API itself."""
     forwarded_by: _builtins.bytes
     """The scheduler that passes a user's call on to the leader. Empty: the caller is a user. Such a
     call is never passed on again.
@@ -154,6 +153,10 @@ class RequestHeader(_message.Message):
     """The token of the session that the dashboard's server makes the call for. The call is then that
     of the session's user. It is ignored from other callers.
     """
+    wire_minor: _builtins.int
+    """Minor version of the wire that the caller's dray speaks; one that is more than one release
+    behind is refused. A program that speaks the API itself leaves it out.
+    """
     def __init__(
         self,
         *,
@@ -163,10 +166,11 @@ class RequestHeader(_message.Message):
         caller: _builtins.str = ...,
         for_task: _builtins.bytes = ...,
         web_session: _builtins.str = ...,
+        wire_minor: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller", "cluster_id", b"cluster_id", "for_task", b"for_task", "forwarded_by", b"forwarded_by", "version", b"version", "web_session", b"web_session"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller", "cluster_id", b"cluster_id", "for_task", b"for_task", "forwarded_by", b"forwarded_by", "version", b"version", "web_session", b"web_session", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -191,6 +195,7 @@ class ResponseHeader(_message.Message):
     WARNINGS_FIELD_NUMBER: _builtins.int
     SCHEDULER_ADDRESSES_FIELD_NUMBER: _builtins.int
     PUBLIC_ADDRESSES_FIELD_NUMBER: _builtins.int
+    WIRE_MINOR_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that answered."""
     generation: _builtins.int
@@ -208,6 +213,8 @@ class ResponseHeader(_message.Message):
     """Observed state came from a leader. False: none could be asked, and everything observed in the
     reply is *unknown*, not "not running".
     """
+    wire_minor: _builtins.int
+    """Minor version of the wire that the scheduler speaks. 0: one before 21; `GetClusterInfo` has it."""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Warnings for the user, one sentence each; at most 100."""
@@ -219,7 +226,7 @@ class ResponseHeader(_message.Message):
     @_builtins.property
     def public_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Where clients outside the cluster's network reach the managers, from the label
-        `public-address`: "203.0.113.1:7400"; at most 16. Empty: none has it, or the scheduler is older.
+        `public-address`: "203.0.113.1:7400"; at most 16. Empty: none has it.
         """
 
     def __init__(
@@ -233,10 +240,11 @@ class ResponseHeader(_message.Message):
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         scheduler_addresses: _abc.Iterable[_builtins.str] | None = ...,
         public_addresses: _abc.Iterable[_builtins.str] | None = ...,
+        wire_minor: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "generation", b"generation", "is_observed", b"is_observed", "public_addresses", b"public_addresses", "scheduler_addresses", b"scheduler_addresses", "scheduler_id", b"scheduler_id", "store_revision", b"store_revision", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "generation", b"generation", "is_observed", b"is_observed", "public_addresses", b"public_addresses", "scheduler_addresses", b"scheduler_addresses", "scheduler_id", b"scheduler_id", "store_revision", b"store_revision", "warnings", b"warnings", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

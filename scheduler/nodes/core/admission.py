@@ -12,7 +12,6 @@ registers through its Hello, as in clusters without a CA.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
@@ -21,7 +20,6 @@ from typing import Final
 from dray.cluster.node_messages import Hello, Refused, RefusedReason
 from dray.errors import InvalidRequest
 from dray.model import (
-    NO_KEY,
     ClusterRecord,
     Epoch,
     NodeRecord,
@@ -35,7 +33,7 @@ from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.subnets import subnet_count, subnet_of
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
-from dray.wire_versions import WireMinor
+from dray.wire_versions import find_version_gap
 
 _RETRY_DELAY_FOR_OPERATOR_S: Final = 30.0  # retry delay of a node that waits for an operator
 _RETRY_DELAY_AFTER_JOIN_S: Final = (
@@ -76,7 +74,7 @@ def check_cluster_id(hello: Hello, cluster_id: str, cluster: ClusterRecord) -> R
     )
 
 
-def check_hello(hello: Hello, cluster: ClusterRecord, epoch: Epoch, version: str) -> Refused | None:
+def check_hello(hello: Hello, cluster: ClusterRecord, epoch: Epoch) -> Refused | None:
     """Return why a node of this cluster may not connect, judged by its Hello; None: it may."""
     name = hello.node.name
     if hello.generation > cluster.generation or (hello.epoch is not None and hello.epoch > epoch):
@@ -86,27 +84,8 @@ def check_hello(hello: Hello, cluster: ClusterRecord, epoch: Epoch, version: str
             "of this scheduler: another one leads, or the store was restored from a backup",
             retry_after_s=1.0,
         )
-    if _parse_version(hello.node.version) < _parse_version(cluster.min_version):
-        return Refused(
-            RefusedReason.TOO_OLD,
-            f"{name} has dray {hello.node.version}, the cluster needs {cluster.min_version}: "
-            "upgrade the node",
-            _RETRY_DELAY_FOR_OPERATOR_S,
-        )
-    is_encrypted = cluster.encryption and cluster.encryption.sending_key_number != NO_KEY
-    if is_encrypted and hello.wire_minor < WireMinor.ENCRYPTION:
-        return Refused(
-            RefusedReason.TOO_OLD,
-            f"the cluster encrypts its traffic, which the dray on {name} cannot: upgrade the node",
-            _RETRY_DELAY_FOR_OPERATOR_S,
-        )
-    if _parse_version(version) < _parse_version(hello.min_version):
-        return Refused(
-            RefusedReason.LEADER_TOO_OLD,
-            f"the leader has dray {version}, {name} needs {hello.min_version}: "
-            "upgrade the schedulers",
-            _RETRY_DELAY_FOR_OPERATOR_S,
-        )
+    if error := find_version_gap(f"node {name}", hello.wire_minor):
+        return Refused(RefusedReason.TOO_OLD, str(error), _RETRY_DELAY_FOR_OPERATOR_S)
     return None
 
 
@@ -226,11 +205,6 @@ def register_new_node(
         Compare(put.key, CompareField.CREATE_REVISION, _ABSENT_KEY_REVISION) for put in puts
     )
     return Registration(record, Txn(compares, puts), free)
-
-
-def _parse_version(text: str) -> tuple[int, ...]:
-    """Return the first three numbers of a version."""
-    return tuple(int(part) for part in re.findall(r"\d+", text)[:3])
 
 
 def is_label_protected(cluster: ClusterRecord, key: str) -> bool:

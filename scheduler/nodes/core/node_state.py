@@ -65,6 +65,7 @@ class NodeState:
     encryption: EncryptionReport | None = None
     goodbye: Goodbye | None = None
     assignment_refusal: str = ""
+    version_gap: str = ""
     tasks: set[TaskId] = field(default_factory=set)
     has_all_attempts: bool = False
     orphans: tuple[Orphan, ...] = ()
@@ -133,6 +134,7 @@ class NodeState:
                 floating=self.floating,
                 unreadable_report_error=self.decode_error,
                 assignment_rejection=self.assignment_refusal,
+                version_gap=self.version_gap,
                 singleton_lease_expiry_unix_s=self.lease_expires_unix_s,
                 has_singleton_lease_expired=self.has_lease_expired,
                 is_catching_up=self.is_catching_up,

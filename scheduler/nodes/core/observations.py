@@ -149,7 +149,7 @@ class Observations:
             node.clone_fault, node.has_all_attempts, node.assignment_refusal = None, False, ""
         self._mark_connected(hello.node.node_id, node, now_s)
         node.incarnation, node.info = hello.node.life, hello.node
-        node.decode_error = ""
+        node.decode_error = node.version_gap = ""
         node.goodbye = node.encryption = None
         # It reports these again on every stream.
         node.kept_volumes = node.service_ports = node.cached_observation = None
@@ -221,6 +221,11 @@ class Observations:
         """Return a node's last report about encryption on its newest stream."""
         node = self._nodes.get(node_id)
         return node.encryption if node else None
+
+    def record_too_old(self, node_id: NodeId, message: str) -> None:
+        """Record that a node was refused for its release, until it connects."""
+        node = self._get_or_add_node(node_id)
+        node.version_gap, node.cached_observation = message, None
 
     def record_clone_fault(self, node_id: NodeId, message: str, now_unix_s: PlannerTime) -> None:
         """Record a fault for a node whose id another daemon uses, while that keeps connecting."""

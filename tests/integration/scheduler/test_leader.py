@@ -21,7 +21,6 @@ from dray.cli.base.context import Context
 from dray.cli.base.settings import CliSettings
 from dray.cli.workflows.upgrade.command import follow_upgrade
 from dray.client import Client
-from dray.convert import WIRE_MINOR
 from dray.model import (
     Assignment,
     ClusterRecord,
@@ -131,7 +130,6 @@ async def test_an_upgrade_and_its_bundle_survive_the_leaders_death(
     start: Callable[[int, int], Schedulers], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The other scheduler has copied the bundle, and continues from the stored record."""
-    monkeypatch.setattr(SimNode, "wire_minor", WIRE_MINOR)
     schedulers = await asyncio.to_thread(start, 2, 5)
     leader = await asyncio.to_thread(schedulers.leader)
     bundle = UpgradeBundle("amd64", hashlib.sha256(b"bundle").hexdigest(), 6)

@@ -16,7 +16,7 @@ import grpc
 
 from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
-from dray.convert import from_proto, to_proto
+from dray.convert import WIRE_MINOR, from_proto, to_proto
 from dray.model import (
     NO_EPOCH,
     Assignment,
@@ -50,8 +50,6 @@ class SimNode:
         upgrade: Its report; every step of an upgrade succeeds at once.
         is_mute: While set, it does not connect.
     """
-
-    wire_minor = 0
 
     def __init__(self, info: NodeInfo, schedulers: Sequence[HostPort]) -> None:
         self.info = info
@@ -112,12 +110,10 @@ class SimNode:
 
     def _hello(self) -> node_pb2.Hello:
         hello = node_pb2.Hello(node=to_proto(self.info, state_pb2.NodeInfo), is_new=True)
-        hello.wire_minor = self.wire_minor
-        epoch, revision = self.version
+        hello.wire_minor = WIRE_MINOR
+        epoch, _ = self.version
         if epoch != NO_EPOCH:
             hello.epoch.CopyFrom(to_proto(epoch, state_pb2.Epoch))
-            hello.assignment_epoch.CopyFrom(to_proto(epoch, state_pb2.Epoch))
-            hello.assignment_mod_revision = revision
             hello.is_new = False
         return hello
 

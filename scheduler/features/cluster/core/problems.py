@@ -45,6 +45,8 @@ def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
         node, name = state.node_view(record), record.name
         if node.condition is NodeCondition.READY:
             yield from _list_fault_symptoms(node, observed.get(record.node_id), links)
+        elif record.node_id in observed and (gap := observed[record.node_id].version_gap):
+            yield Symptom("node-down", 0.0, _describe_refusal(name, gap), absent_nodes=(name,))
         elif record.availability is Availability.DRAIN and not _was_lost_with_data(state, node):
             problem = _describe_drained_absence(node)
             yield Symptom("drained node", math.inf, problem, is_warning=True)
@@ -98,6 +100,12 @@ def _describe_drained_absence(node: Node) -> Problem:
         headline = f"drained node {name} is not connected"
     problem = Problem(ProblemKind.NODE_DOWN, name, "", "", name, headline, action.command)
     return replace(problem, headline=headline, actions=(action,))
+
+
+def _describe_refusal(name: str, version_gap: str) -> Problem:
+    headline = f"node {name} is refused by the leader"
+    problem = Problem(ProblemKind.NODE_DOWN, name, "", "", name, f"{headline}: {version_gap}")
+    return replace(problem, headline=headline, cause=version_gap)
 
 
 def _describe_absence(node: Node, *, is_host_up: bool) -> Problem:

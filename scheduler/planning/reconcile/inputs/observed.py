@@ -56,6 +56,7 @@ class NodeObservation:
         unreadable_report_error: Why one of its reports cannot be read, which blocks new tasks;
             empty: all can.
         assignment_rejection: Why it refused its last assignment; empty: it accepted it.
+        version_gap: Why the leader refuses its release, and what to do; empty: it does not.
         singleton_lease_expiry_unix_s: When its singleton leases expire; 0: it is reachable.
         has_singleton_lease_expired: Its singleton leases have expired, so no singleton runs there.
         is_catching_up: It has reconnected, and has not reported its tasks again yet.
@@ -100,6 +101,7 @@ class NodeObservation:
     has_reported_all_volumes: bool = False
     unreadable_report_error: str = ""
     assignment_rejection: str = ""
+    version_gap: str = ""
     singleton_lease_expiry_unix_s: PlannerTime = NO_TIME
     has_singleton_lease_expired: bool = False
     is_catching_up: bool = False

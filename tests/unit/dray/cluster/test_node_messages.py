@@ -79,7 +79,7 @@ from tests.support.builders import (
 
 REVISION = StoreRevision(9)
 UPS: dict[str, Up] = {
-    "hello": Hello(an_info(1), assignment_mod_revision=REVISION, assignment_epoch=EPOCH),
+    "hello": Hello(an_info(1), epoch=EPOCH),
     "attempts": AttemptReports(True, (), (task_id(1),), sent_unix_s=7.5),
     "usage": UsageReport(True),
     "faults": FaultReport(),

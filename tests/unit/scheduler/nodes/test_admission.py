@@ -11,7 +11,6 @@ from dray.model import (
     ClusterLimits,
     ClusterRecord,
     Epoch,
-    NetworkEncryption,
     StoreRevision,
     string_map,
 )
@@ -25,11 +24,12 @@ from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.subnets import subnet_count, subnet_number, subnet_of
 from dray.scheduler.store.interface import CompareField, Put
+from dray.wire_versions import WIRE_MINOR
 from tests.support.builders import CLUSTER_ID, a_node, a_snapshot, an_id, an_info, node_id
 
-CLUSTER = ClusterRecord(CLUSTER_ID, generation=2, min_version="0.2.0")
+CLUSTER = ClusterRecord(CLUSTER_ID, generation=2)
 EPOCH = Epoch(2, 10)
-HELLO = Hello(replace(an_info(1), version="0.2.1"), 2, epoch=EPOCH, is_new=True)
+HELLO = Hello(an_info(1), 2, WIRE_MINOR, epoch=EPOCH, is_new=True)
 
 
 @pytest.mark.parametrize(
@@ -37,14 +37,12 @@ HELLO = Hello(replace(an_info(1), version="0.2.1"), 2, epoch=EPOCH, is_new=True)
     [
         (replace(HELLO, generation=3), RefusedReason.OLD_EPOCH),
         (replace(HELLO, epoch=Epoch(2, 11)), RefusedReason.OLD_EPOCH),
-        (replace(HELLO, node=replace(HELLO.node, version="0.1.9")), RefusedReason.TOO_OLD),
-        (replace(HELLO, node=replace(HELLO.node, version="what")), RefusedReason.TOO_OLD),
-        (replace(HELLO, min_version="0.3.0"), RefusedReason.LEADER_TOO_OLD),
+        (replace(HELLO, wire_minor=WIRE_MINOR - 2), RefusedReason.TOO_OLD),
     ],
 )
 def test_an_invalid_hello_is_refused_with_its_reason(hello: Hello, reason: RefusedReason) -> None:
     """Each has its reason, and a sentence that names the node or its cluster."""
-    refused = check_hello(hello, CLUSTER, EPOCH, "0.2.5")
+    refused = check_hello(hello, CLUSTER, EPOCH)
     assert refused is not None
     assert refused.reason is reason
     assert "n1" in refused.message
@@ -56,20 +54,13 @@ def test_an_invalid_hello_is_refused_with_its_reason(hello: Hello, reason: Refus
         HELLO,
         replace(HELLO, generation=0, epoch=None),
         replace(HELLO, epoch=Epoch(1, 99), generation=1),
-        replace(HELLO, min_version="0.2.5", node=replace(HELLO.node, version="0.10.0.dev1")),
+        replace(HELLO, wire_minor=WIRE_MINOR - 1),
+        replace(HELLO, wire_minor=WIRE_MINOR + 1),
     ],
 )
 def test_new_returning_and_adjacent_version_nodes_are_admitted(hello: Hello) -> None:
     """A new node, one from before an election or a restore, and neighbouring versions."""
-    assert check_hello(hello, CLUSTER, EPOCH, "0.2.5") is None
-
-
-def test_a_node_that_cannot_encrypt_is_refused_by_an_encrypted_cluster() -> None:
-    """It would get tasks that nothing reaches."""
-    cluster = replace(CLUSTER, encryption=NetworkEncryption(3, key_number=1, next_key_number=1))
-    refused = check_hello(replace(HELLO, wire_minor=10), cluster, EPOCH, "0.2.5")
-    assert refused.reason is RefusedReason.TOO_OLD
-    assert check_hello(replace(HELLO, wire_minor=11), cluster, EPOCH, "0.2.5") is None
+    assert check_hello(hello, CLUSTER, EPOCH) is None
 
 
 def test_a_node_of_another_cluster_is_refused() -> None:
@@ -189,12 +180,6 @@ def test_subnets_and_their_numbers_round_trip() -> None:
     for number in (0, 1, 17, 4095):
         assert subnet_number(cluster.range_cidr, subnet_of(cluster, number)) == number
     assert subnet_of(cluster, 0) == "10.192.0.0/23"
-
-
-def test_a_node_that_cannot_encrypt_is_admitted_until_the_cluster_sends_with_a_key() -> None:
-    """The record of an encryption that was switched off stays in the store."""
-    cluster = replace(CLUSTER, encryption=NetworkEncryption(3))
-    assert check_hello(replace(HELLO, wire_minor=10), cluster, EPOCH, "0.2.5") is None
 
 
 def test_a_node_cannot_give_itself_a_protected_label() -> None:

@@ -11,6 +11,7 @@ from dray.cluster.node_messages import Hello, NotLeader, RefusedReason
 from dray.daemon.log import get_logger
 from dray.model import Epoch
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
+from dray.wire_versions import WIRE_MINOR
 from tests.support.builders import a_snapshot, an_id, an_info
 
 EPOCH = Epoch(1, 10)
@@ -19,7 +20,7 @@ EPOCH = Epoch(1, 10)
 async def admit_unknown_node(mirror_revision):
     """Return the response to a node that has joined before, and is not in the mirror."""
     snapshot = replace(a_snapshot(), revision=mirror_revision)
-    hello = Hello(an_info(9), snapshot.cluster.generation)
+    hello = Hello(an_info(9), snapshot.cluster.generation, WIRE_MINOR)
     service = NodeService(
         SchedulerIdentity(an_id(8), hello.node.version),
         store=Mock(),
