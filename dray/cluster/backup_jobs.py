@@ -191,8 +191,7 @@ class BackupJob:
         expire: Remove snapshots.
         node_name: The name of the node that runs it, which snapshots record.
         announces_connections: The node keeps restic's connections for
-            `OpenRelay.tunnel_connection`, and `TunnelData` only announces them. Older nodes ignore
-            it.
+            `OpenRelay.tunnel_connection`, and `TunnelData` only announces them.
     """
 
     url: str

@@ -205,9 +205,8 @@ class FaultReport:
     Attributes:
         faults: All faults of the node; empty: none.
         damaged_objects: The damaged objects, at most 100; they are no faults of the node as a
-            whole. Since wire minor 20.
-        conflicts: The containers that are in the way of a service, at most 100. Since wire minor
-            20.
+            whole.
+        conflicts: The containers that are in the way of a service, at most 100.
     """
 
     faults: tuple[Fault, ...] = ()
@@ -308,8 +307,7 @@ class NodeVolume:
             none has.
         is_dispensable: For an anonymous volume: it has no written files, or its slot now runs
             without it. False: it may have data.
-        has_database: The volume has the files of a database, and is not dispensable. Older nodes
-            check only anonymous volumes.
+        has_database: The volume has the files of a database, and is not dispensable.
         is_unreadable: The volume's files are in a storage pool that is missing, cannot be mounted,
             or lacks them.
         is_adopted: The project did not create its data, so a removal of the project never deletes
@@ -493,8 +491,7 @@ class TaskLayer:
         task_id: The task.
         databases: The databases in the layer, at most 5.
         problem: Why the layer could not be read; empty: it was.
-        changed_files: The response to `list_files_of`. None: that was not set, or the node is of an
-            older release.
+        changed_files: The response to `list_files_of`. None: that was not set.
         created_unix_s: When the task's container was created; 0: not known.
     """
 
@@ -801,13 +798,12 @@ class IngressTarget:
 class IngressCertificate:
     """A certificate chain for the proxies and its private key, as PEM.
 
-    It is served only for `host`, whatever other names it has. Older leaders leave that empty.
+    It is served only for `host`, whatever other names it has.
 
     Attributes:
         chain: Itself and those between it and its authority, PEM.
         private_key: The certificate's key, PEM.
-        host: The only host name to serve it for, whatever other names it has. Empty from older
-            leaders.
+        host: The only host name to serve it for, whatever other names it has.
     """
 
     chain: bytes

@@ -62,8 +62,6 @@ class MembersQuery:
 class ProjectImageRequest:
     """A tenant's request about the images of one project; exactly one of the three is set.
 
-    It is a separate purpose so that older nodes refuse it.
-
     Attributes:
         project: The project.
         load: An image to load, as in `OpenRelay.load_image`.

@@ -46,7 +46,7 @@ class ReplicaAction(enum.Enum):
     """Copies plain volumes into the pool while they are used, so that MOVE_INTO_POOL has only their
     last changes to copy.
 
-    It responds with its progress, and goes on for as long as it is repeated. Since wire minor 19.
+    It responds with its progress, and goes on for as long as it is repeated.
     """
 
 
@@ -65,8 +65,7 @@ class WriteLease:
             never expires.
         is_acquired: The volume's node has reported that it enforces the lease.
         is_revoked: The leader may have revoked it at a witness.
-        extension_s: Each renewal lasts this much longer than 10 s. Nodes before wire minor 18 stop
-            after 10 s.
+        extension_s: Each renewal lasts this much longer than 10 s.
     """
 
     secret: bytes = field(default=b"", repr=False)
@@ -209,7 +208,7 @@ class ReplicaCommand:
         standing_grants: ASSIGN_LEASES: all that the node is the source or the target of. They
             replace the previous ones.
         renews_snapshot: INSPECT, on a holder: the current copies still equalled the snapshot after
-            the relay opened, so its age begins again. Since wire minor 18.
+            the relay opened, so its age begins again.
     """
 
     action: ReplicaAction

@@ -362,8 +362,8 @@ class ReplaceAuthorityResponse:
     Attributes:
         header: The response header.
         authorities: The newest first.
-        managers: Addresses of the managers for which etcd keeps its own authority: an older release
-            runs there, or etcd has not started again since the last replacement.
+        managers: Addresses of the managers for which etcd keeps its own authority: etcd has not
+            started again since the last replacement.
     """
 
     header: ResponseHeader = NO_HEADER

@@ -29,16 +29,16 @@ class DirectoryAction(enum.Enum):
     LOCATE = 7
     """Report whether `path` is, or was, the volume's data."""
     RETIRE = 8
-    """Mark `path` as retired: the volume's data is on another node. Since wire minor 18."""
+    """Mark `path` as retired: the volume's data is on another node."""
     RESUME = 9
-    """Make a retired `path` live again: the volume's data has returned. Since wire minor 18."""
+    """Make a retired `path` live again: the volume's data has returned."""
     RELEASE = 10
-    """Forget `path`: its volume was deleted. Since wire minor 18."""
+    """Forget `path`: its volume was deleted."""
 
 
 @dataclass(frozen=True, slots=True)
 class HostPathReport:
-    """A directory or file of a server that became a volume. Since wire minor 18.
+    """A directory or file of a server that became a volume.
 
     Attributes:
         project: Name of the project.
@@ -77,8 +77,7 @@ class DirectoryCommand:
             records it, for the files as they are now, and the next update writes them.
         mirror: The command concerns a server's directory, and `project` is the name of its mirror.
             `ADOPT` stores the files at `path` as a version, `CHECK` only reads them, `UPDATE` gives
-            the node's mirror a version, and `LOCATE` reports the one that it has. Since wire minor
-            18.
+            the node's mirror a version, and `LOCATE` reports the one that it has.
     """
 
     action: DirectoryAction

@@ -62,7 +62,7 @@ class DirectoryReport:
             is.
         problem: Why the node could not be asked; the scheduler fills it in.
         mirror: The response to a command with a `mirror`.
-        added: The files that are new in the volume. None: the node runs an earlier release.
+        added: The files that are new in the volume.
         replaced: The files that get another content.
         removed: The files that are removed.
         adjusted: The files that only get another owner or mode.
@@ -75,9 +75,9 @@ class DirectoryReport:
         host_path: The path on `node` that is the volume's data; empty: none. The scheduler fills it
             in.
         is_outdated: With `is_in_place`: the path is a file that was replaced or edited, and running
-            containers still have the earlier one. Since wire minor 19.
+            containers still have the earlier one.
         portable_digest: Like `ownerless_digest`, but also without file managers' litter and the
-            write permissions of the group and of others. Since wire minor 20.
+            write permissions of the group and of others.
         modes: With `portable_digest`: for each entry, six bytes of its path's SHA-256 and two of
             its mode.
     """

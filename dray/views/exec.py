@@ -58,14 +58,13 @@ class ExecStart:
         size: Size of the terminal to begin with; None: 80 × 24.
         attach: Run no command, but connect to the container of an attached run, which then starts.
             Its attempt must be STARTING. Only `target.task_id` and `size` count. The caller ends
-            the call after the exit code; ending it before `stdin_end` kills the container. Since
-            wire_minor 15.
+            the call after the exit code; ending it before `stdin_end` kills the container.
         hang_up: Send the command SIGHUP if the call ends first, also when it is revoked or broken.
-            Otherwise, and on an older node, the command keeps running.
+            Otherwise, the command keeps running.
         signal: Run no command, but send the container's main process this signal: a name or a
-            number. Since wire_minor 20.
+            number.
         lists_processes: Run no command, but send Docker's list of the container's processes as
-            standard output: JSON with `Titles` and `Processes`. Since wire_minor 20.
+            standard output: JSON with `Titles` and `Processes`.
     """
 
     target: TaskTarget

@@ -52,7 +52,7 @@ class ExplainServiceResponse:
         placements: Why the service's tasks are on their nodes, one sentence each; at most 10.
         resource_advice: The reservations and limits that are far from the measured need, one
             sentence each.
-        diagnosis: The diagnosis of the service. None: the scheduler is older.
+        diagnosis: The diagnosis of the service.
     """
 
     header: ResponseHeader = NO_HEADER

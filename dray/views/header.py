@@ -25,8 +25,7 @@ class ResponseHeader:
         is_observed: Observed state came from a leader. False: none could be asked, and everything
             observed in the reply is *unknown*, not "not running".
         warnings: Warnings for the user, one sentence each; at most 100.
-        scheduler_addresses: Addresses of the running schedulers, "10.0.0.1:7400"; at most 16. Empty
-            before `wire_minor` 8.
+        scheduler_addresses: Addresses of the running schedulers, "10.0.0.1:7400"; at most 16.
         public_addresses: Where clients outside the cluster's network reach the managers, from the
             label `public-address`: "203.0.113.1:7400"; at most 16. Empty: none has it.
         wire_minor: Minor version of the wire that the scheduler speaks. 0: one before 21;

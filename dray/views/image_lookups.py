@@ -19,10 +19,10 @@ class ImageLookup:
         platform: "linux/arm64": a local image of another platform counts as missing. Empty: any.
         auth: The registry's credentials, as in `ImageFetch.auth`.
         held_chains: For a copy between nodes: the OCI chain ids of layers that the archive may
-            omit, at most 512. An older node sends all layers.
+            omit, at most 512.
         with_config: Return `ImageInfo.config` too.
         with_platform_check: Set `ImageInfo.problem` if the node has the image, but can neither run
-            nor emulate its platform. An older node does not check that.
+            nor emulate its platform.
         with_layers: Return `ImageInfo.layers` and `ImageInfo.size_bytes` too.
     """
 
@@ -60,10 +60,9 @@ class ImageInfo:
             problem.
         problem: Why the registry gave no digest, or why the platform check failed; empty: neither
             applies.
-        config: The image's configuration. None: it was not asked for, the node lacks the image, or
-            the node is older.
+        config: The image's configuration. None: it was not asked for, or the node lacks the image.
         layers: The digests of the image's layers, as in `ImageLayers.digests`; none: they were not
-            asked for, or the node is older.
+            asked for.
         size_bytes: The image's size in the engine; 0: as for `layers`.
     """
 

@@ -32,7 +32,7 @@ class ImageIdentity:
         layers: Only for a reference whose tag ends in "dray-" and 12 hexadecimal digits. None: the
             archive is complete, and names the image. With it, a node that lacks the image responds
             to an empty archive with NOT_FOUND, whose context has "held_layers": how many of the
-            lowest layers the archive may omit. Older nodes and leaders send no such context.
+            lowest layers the archive may omit.
     """
 
     reference: str
@@ -64,8 +64,7 @@ class LoadImageResponse:
         header: The response header.
         copied_bytes: Bytes of the archive that it took; 0: it had the image already, and the stream
             may have been ended before it was whole.
-        source_node: Name of the node that it was copied from; empty: none, or the leader is of an
-            older release.
+        source_node: Name of the node that it was copied from; empty: none.
     """
 
     header: ResponseHeader = NO_HEADER

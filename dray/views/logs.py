@@ -45,8 +45,7 @@ class LogQuery:
             Lines up to them are skipped, and `tail` does not apply to these attempts.
         kept_since_unix_s: Set by schedulers for nodes: containers that ended before this time
             belong to an earlier project with the same name.
-        previous: Only the container of each slot that ended last; `follow` has no effect. Since
-            wire_minor 10, as are the fields below.
+        previous: Only the container of each slot that ended last; `follow` has no effect.
         revision: Only containers of this revision of the one service named; None: of all.
         grep: Only lines that match this regular expression (RE2, at most 1,000 characters); `tail`
             counts matching lines. Empty: all.
@@ -153,7 +152,7 @@ class StreamLogsResponse:
         lines: Lines in time order as far as one pass over the nodes allows, at most 1 MiB.
         notices: What the reader should know.
         is_filtered: The query's `previous`, `revision` or `grep` is applied; in the first message
-            only. A leader before wire_minor 10 ignores them.
+            only.
     """
 
     header: ResponseHeader | None = None

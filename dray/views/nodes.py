@@ -115,7 +115,7 @@ class UpdateNodeResponse:
         node: The node.
         actions: With `dry_run`: what the leader would do.
         leaves_anonymous_data: A drain leaves the files of an anonymous volume behind, and a warning
-            in `header` names them. False before `wire_minor` 20.
+            in `header` names them.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -131,8 +131,7 @@ class RemoveNodeResponse:
     Attributes:
         header: The response header.
         moved: Slots that are planned elsewhere.
-        is_data_checked: Whether `keep_data` was checked. False: the scheduler is of an earlier
-            release, which ignores `keep_data`.
+        is_data_checked: Whether `keep_data` was checked.
     """
 
     header: ResponseHeader = NO_HEADER

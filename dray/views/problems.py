@@ -175,8 +175,7 @@ class ListProblemsResponse:
     Attributes:
         header: The response header.
         problems: The lasting ones, then the ended ones; the newest first.
-        diagnosis: The diagnosis of the present state. None: it was not asked for, or the scheduler
-            is older.
+        diagnosis: The diagnosis of the present state. None: it was not asked for.
     """
 
     header: ResponseHeader = NO_HEADER

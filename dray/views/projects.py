@@ -101,8 +101,7 @@ class ScaleServicesResponse:
         services: One entry a service.
         actions: With `dry_run`: what the leader would do.
         is_repeated: The same `request_id` had been carried out before.
-        database_losses: With `dry_run`: the databases that the write would delete. Empty before
-            `wire_minor` 20.
+        database_losses: With `dry_run`: the databases that the write would delete.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -122,8 +121,7 @@ class RestartServicesResponse:
         revision: The project's revision afterwards.
         services: One entry a service.
         is_repeated: The same `request_id` had been carried out before.
-        database_losses: With `dry_run`: the databases that the write would delete. Empty before
-            `wire_minor` 20.
+        database_losses: With `dry_run`: the databases that the write would delete.
     """
 
     header: ResponseHeader = NO_HEADER

@@ -85,8 +85,7 @@ class ListProtectedVolumesResponse:
         volumes: The volumes, sorted by project and volume.
         unprotected: The volumes and writable host paths of services that have no backup policy, in
             the same order and with only their names and node; at most 10,000.
-        lists_unprotected: `unprotected` is filled: it was asked for, and the scheduler is not
-            older.
+        lists_unprotected: `unprotected` is filled: it was asked for.
     """
 
     header: ResponseHeader = NO_HEADER

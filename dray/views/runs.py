@@ -24,8 +24,7 @@ class RunOptions:
         without_dependencies: Start without waiting for the service's dependencies.
         name: A name of its own in DNS.
         attach: Run one container, and start it once the caller has attached: see
-            `ExecStart.attach`. This and the fields below came with wire_minor 15; check it first,
-            since older schedulers ignore them.
+            `ExecStart.attach`.
         tty: Give it a terminal. Without `attach`, false keeps the service's setting.
         stdin: Keep its standard input open. Without `attach`, false keeps the service's setting.
         spec: The service to run, in place of the deployed one, which stays unchanged and need not

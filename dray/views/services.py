@@ -121,11 +121,11 @@ class Service:
             help.
         unpublished_nodes: Ready nodes that refuse one of its ports in ingress mode, or have not
             confirmed them.
-        estimate: What one task needs; None: the scheduler is older.
+        estimate: What one task needs.
         awaits_ports: Whether a task without a health check has yet to listen on a port that its
             clients need.
         has_only_port_problems: Whether each of `problems` is about a port that a node does not
-            publish. None: the scheduler is older, and does not set `awaited_jobs` either.
+            publish.
         awaited_jobs: While its start or update is held: the services that must complete first; at
             most 100.
     """

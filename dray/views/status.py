@@ -136,7 +136,7 @@ class GetStatusResponse:
         relayed_transfers: The pairs of nodes whose bulk data has lately passed through the leader,
             and why: one sentence each, at most 100.
         diagnosis: The diagnosis, from the same moment as the other fields. None: it was not asked
-            for, or the scheduler is older.
+            for.
     """
 
     header: ResponseHeader = NO_HEADER

@@ -117,9 +117,9 @@ class StorageRemoval:
         volumes: Volumes with their data, by Docker's names; at most 10,000.
         build_cache: Also remove the build cache.
         build_cache_unused_s: Remove only the build cache that no build has used for this many
-            seconds; 0: all of it, which an older node always removes.
+            seconds; 0: all of it.
         removes_kept_containers: The containers of stopped services go with their anonymous volumes,
-            as they always do with named ones. Otherwise, and on an older node, such a volume stays.
+            as they always do with named ones. Otherwise, such a volume stays.
     """
 
     images: tuple[str, ...] = ()

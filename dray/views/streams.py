@@ -20,10 +20,10 @@ class VolumeTarget:
         name: Docker's name of the volume.
         project: Name of the project that it belongs to; empty: dray has not made it. Another one is
             refused.
-        is_emptied: The archive replaces all that it has, once it is unpacked and verified; nodes
-            before wire minor 8 empty the volume first. Refused while a container mounts it.
+        is_emptied: The archive replaces all that it has, once it is unpacked and verified. Refused
+            while a container mounts it.
         made: The spec to create it from if it is missing; set by the scheduler, from the project.
-        is_new: With `is_emptied`: refused if the volume exists. Since wire minor 8.
+        is_new: With `is_emptied`: refused if the volume exists.
         is_adopted: A volume that is created from `made` is the copy of an adopted one; set by the
             scheduler.
         is_external: The project uses it without owning it, and it must exist; set by the scheduler.
@@ -52,10 +52,9 @@ class CopyOptions:
         follow_links: Pack what a symbolic link points at, not the link.
         volume: A volume, instead of a container; `path` is that in the volume.
         is_exact: Read the whole volume from the node's file system, as an archive with all metadata
-            and a checksum. Where that is impossible, and before wire minor 8, the engine's archive
-            is sent.
+            and a checksum. Where that is impossible, the engine's archive is sent.
         is_manifest: Read the manifest of the whole volume in place of an archive: a line for each
-            file. Ignored before wire minor 8; the first line tells which of both is sent.
+            file.
     """
 
     target: TaskTarget

@@ -68,15 +68,13 @@ class ComposeSetup:
             the container.
         neighbours: The running containers of others that are on one of its networks, at most 10.
         hostname: The container's host name; empty: it has that of its host or of another container.
-            From `wire_minor` 18 on, like the fields below.
         is_image_lost: The engine no longer has its image. The fields above describe the image that
             has that name now; `image_id` is empty if there is none.
         unmounted_databases: The paths of the databases that it has written outside its mounts, at
             most 10.
         inspection_error: Why it is unknown whether the container has `unmounted_databases`; empty:
             it is known.
-        changed_files: What the container has changed outside its mounts. None: the node is of an
-            older release.
+        changed_files: What the container has changed outside its mounts.
     """
 
     image: str = ""
@@ -157,10 +155,9 @@ class Takeover:
         completed_jobs: The jobs that have completed under Compose, and do not run again.
         directories: The paths that have become volumes in place.
         hostnames: The host names that slots keep from Compose's containers, by "SERVICE.SLOT".
-        has_compose_names: The project's containers get Compose's names. From `wire_minor` 20 on,
-            like the next field.
+        has_compose_names: The project's containers get Compose's names.
         has_plugin: On its node, `docker compose` runs `dray compose` for the project.
-        directory: The project's directory under Compose; empty: unknown. From `wire_minor` 20 on.
+        directory: The project's directory under Compose; empty: unknown.
     """
 
     project: str
@@ -374,7 +371,7 @@ class ComposeReport:
         projects: For LIST, at most 100; for INSPECT, in the last part.
         containers: For INSPECT.
         file: For READ; None: there is nothing at the path.
-        plugin: For INSPECT, in the last part; a node before `wire_minor` 20 sends none.
+        plugin: For INSPECT, in the last part.
     """
 
     projects: tuple[ComposeProject, ...] = ()

@@ -51,7 +51,7 @@ class Task:
         is_stopping: The task has been told to stop.
         usage: The task's resource usage; None: not asked for, or unknown.
         runs_revision: The newest revision that the task matches; one that changed only counts or
-            policies keeps its tasks. 0: the scheduler is too old to report it.
+            policies keeps its tasks.
         ports: The ports that the task's service publishes.
         traffic_percent: Percent of the service's traffic that its revision gets during a canary
             update; None: there is none.
@@ -61,12 +61,10 @@ class Task:
             current container is.
         is_replaced: The entry is history: a task that was replaced, or an earlier container of a
             task.
-        job_result: How this slot of a job ended, once its task is gone; None: it has not ended, or
-            the scheduler is older.
-        urls: The URLs of its service's first 4 ingress routes. Empty: none, or the scheduler is
-            older.
+        job_result: How this slot of a job ended, once its task is gone; None: it has not ended.
+        urls: The URLs of its service's first 4 ingress routes. Empty: none.
         is_queued: The slot has no task and waits for a dependency, a volume operation or its turn,
-            so no node has refused it. None: it has a task, or the scheduler is older.
+            so no node has refused it. None: it has a task.
     """
 
     slot: SlotKey

@@ -845,7 +845,7 @@ class BackupJob(_message.Message):
     """The name of the node that runs it, which snapshots record."""
     announces_connections: _builtins.bool
     """The node keeps restic's connections for `OpenRelay.tunnel_connection`, and `TunnelData` only
-    announces them. Older nodes ignore it.
+    announces them.
     """
     @_builtins.property
     def credentials(self) -> Global___BackupCredentials:

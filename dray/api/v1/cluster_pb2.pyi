@@ -51,7 +51,7 @@ class _EngineAccess:
 class _EngineAccessEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EngineAccess.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     ENGINE_ACCESS_UNSPECIFIED: _EngineAccess.ValueType  # 0
-    """The scheduler is older, and sets no limit."""
+    """No limit is set."""
     ENGINE_ACCESS_NONE: _EngineAccess.ValueType  # 1
     """Nothing."""
     ENGINE_ACCESS_READ: _EngineAccess.ValueType  # 2
@@ -63,7 +63,7 @@ class EngineAccess(_EngineAccess, metaclass=_EngineAccessEnumTypeWrapper):
     """A caller's access to the Docker Engine behind a Docker API socket, in ascending order."""
 
 ENGINE_ACCESS_UNSPECIFIED: EngineAccess.ValueType  # 0
-"""The scheduler is older, and sets no limit."""
+"""No limit is set."""
 ENGINE_ACCESS_NONE: EngineAccess.ValueType  # 1
 """Nothing."""
 ENGINE_ACCESS_READ: EngineAccess.ValueType  # 2
@@ -782,9 +782,7 @@ class GetStatusResponse(_message.Message):
 
     @_builtins.property
     def diagnosis(self) -> Global___Diagnosis:
-        """The diagnosis, from the same moment as the other fields. Absent: it was not asked for, or the
-        scheduler is older.
-        """
+        """The diagnosis, from the same moment as the other fields. Absent: it was not asked for."""
 
     def __init__(
         self,
@@ -1240,19 +1238,17 @@ class ApplyProjectRequest(_message.Message):
     """Raise `TaskTemplate.force` of every service: replace tasks that have not changed, too."""
     is_partial: _builtins.bool
     """Change only what `project` names. All else stays as it is: services, networks, volumes, and
-    configs and secrets with their contents. Schedulers know it from `wire_minor` 4 on.
+    configs and secrets with their contents.
     """
     resolves_directories: _builtins.bool
     """The caller has turned local directories into volumes, so a bind mount means a node's path.
-    Otherwise, one that seems to replace such a volume is refused. An older scheduler ignores it.
+    Otherwise, one that seems to replace such a volume is refused.
     """
     skip_comparison: _builtins.bool
-    """The updates that this call begins are not compared with the old revision's requests. An older
-    scheduler ignores it.
-    """
+    """The updates that this call begins are not compared with the old revision's requests."""
     updates_users: _builtins.bool
-    """With `is_partial` and no services: apply the services that mount its configs and secrets too, as
-    they run now. An older scheduler ignores it.
+    """With `is_partial` and no services: apply the services that mount its configs and secrets too,
+    as they run now.
     """
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
@@ -1283,8 +1279,7 @@ class ApplyProjectRequest(_message.Message):
     @_builtins.property
     def relabeled_configs(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.ConfigSpec]:
         """With `is_partial`: stored configs, by key, that get these labels and keep everything else. A
-        content is optional, and refused if it is not the stored one. From `wire_minor` 9 on; an older
-        scheduler changes nothing.
+        content is optional, and refused if it is not the stored one.
         """
 
     @_builtins.property
@@ -1294,20 +1289,19 @@ class ApplyProjectRequest(_message.Message):
     @_builtins.property
     def source(self) -> _spec_pb2.ProjectSource:
         """The files that `project` was loaded from. Changing it creates no service revision. Absent: the
-        stored one stays. An older scheduler ignores it.
+        stored one stays.
         """
 
     @_builtins.property
     def orphans(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Deployed services that the files no longer have; `project` alone does not tell, since it may be
-        a selection. No other service may take over their volumes while they run. An older scheduler
-        ignores it.
+        a selection. No other service may take over their volumes while they run.
         """
 
     @_builtins.property
     def stopped(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceScale]:
         """Services that `project` gives no replicas, with the number that `dray start` gives them. One
-        that was stopped already keeps its own. Since wire_minor 20.
+        that was stopped already keeps its own.
         """
 
     def __init__(
@@ -1630,7 +1624,7 @@ Global___ApplyComposeResponse: _TypeAlias = ApplyComposeResponse  # noqa: Y015
 
 @_typing.final
 class ApplyLargeProjectRequest(_message.Message):
-    """One message of a project that is applied in parts. It came with wire_minor 2."""
+    """One message of a project that is applied in parts."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1836,13 +1830,9 @@ class GetProjectRequest(_message.Message):
     project: _builtins.str
     """The project's name."""
     without_environment: _builtins.bool
-    """Leave out the environments of its services: most of a large project. It came with wire_minor
-    2; older schedulers send them.
-    """
+    """Leave out the environments of its services: most of a large project."""
     with_secret_times: _builtins.bool
-    """Also return `secret_times`, which takes one read of the store per secret. Older schedulers
-    ignore it.
-    """
+    """Also return `secret_times`, which takes one read of the store per secret."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -1938,7 +1928,7 @@ class GetLargeProjectRequest(_message.Message):
     """python module: dray.views.projects
     Defines API responses about changes of projects, and about their history.
 
-    Asks for one project, whatever its size. It came with wire_minor 2.
+    Asks for one project, whatever its size.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -2215,7 +2205,7 @@ class RemoveProjectRequest(_message.Message):
     @_builtins.property
     def remove_volumes_except(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """If not empty, remove all volumes but those with these keys; "db@" stands for the anonymous
-        volumes of db. Leave `remove_volumes` unset, so that an older scheduler removes none.
+        volumes of db. Leave `remove_volumes` unset.
         """
 
     def __init__(
@@ -2539,9 +2529,7 @@ class Service(_message.Message):
     awaits_ports: _builtins.bool
     """Whether a task without a health check has yet to listen on a port that its clients need."""
     has_only_port_problems: _builtins.bool
-    """Whether each of `problems` is about a port that a node does not publish. Absent: the scheduler
-    is older, and does not set `awaited_jobs` either.
-    """
+    """Whether each of `problems` is about a port that a node does not publish."""
     @_builtins.property
     def record(self) -> _state_pb2.ServiceRecord:
         """The revision asked for."""
@@ -2560,7 +2548,7 @@ class Service(_message.Message):
 
     @_builtins.property
     def estimate(self) -> Global___ResourceEstimate:
-        """What one task needs; absent: the scheduler is older."""
+        """What one task needs."""
 
     @_builtins.property
     def awaited_jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2800,7 +2788,7 @@ class ScaleServicesRequest(_message.Message):
     is_stop: _builtins.bool
     """Services that are scaled to 0 keep their number as `stopped_replicas`."""
     stays_stopped: _builtins.bool
-    """Services that are scaled to 0 get `stays_stopped`. Earlier releases stop with neither flag."""
+    """Services that are scaled to 0 get `stays_stopped`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2889,7 +2877,7 @@ class ScaleServicesResponse(_message.Message):
 
     @_builtins.property
     def database_losses(self) -> _containers.RepeatedCompositeFieldContainer[Global___DatabaseLoss]:
-        """With `dry_run`: the databases that the write would delete. Empty before `wire_minor` 20."""
+        """With `dry_run`: the databases that the write would delete."""
 
     def __init__(
         self,
@@ -2958,9 +2946,9 @@ class RestartServicesRequest(_message.Message):
     project: _builtins.str
     """The project."""
     skip_dependents: _builtins.bool
-    """Leave out the services that depend on them with `restart: true`. From `wire_minor` 15 on."""
+    """Leave out the services that depend on them with `restart: true`."""
     in_place: _builtins.bool
-    """Stop the containers and start them again, rather than replace them. From `wire_minor` 19 on."""
+    """Stop the containers and start them again, rather than replace them."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -3009,7 +2997,7 @@ class RunServiceRequest(_message.Message):
     """The job or service."""
     resolves_directories: _builtins.bool
     """The caller has turned the local directories of `options.spec` into volumes, as in
-    `ApplyProjectRequest`. An older scheduler ignores it.
+    `ApplyProjectRequest`.
     """
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
@@ -3070,9 +3058,7 @@ class RunOptions(_message.Message):
     name: _builtins.str
     """A name of its own in DNS."""
     attach: _builtins.bool
-    """Run one container, and start it once the caller has attached: see `ExecStart.attach`. This and
-    the fields below came with wire_minor 15; check it first, since older schedulers ignore them.
-    """
+    """Run one container, and start it once the caller has attached: see `ExecStart.attach`."""
     tty: _builtins.bool
     """Give it a terminal. Without `attach`, false keeps the service's setting."""
     stdin: _builtins.bool
@@ -3457,7 +3443,7 @@ class RestartServicesResponse(_message.Message):
 
     @_builtins.property
     def database_losses(self) -> _containers.RepeatedCompositeFieldContainer[Global___DatabaseLoss]:
-        """With `dry_run`: the databases that the write would delete. Empty before `wire_minor` 20."""
+        """With `dry_run`: the databases that the write would delete."""
 
     def __init__(
         self,
@@ -4593,7 +4579,7 @@ class ExplainServiceResponse(_message.Message):
 
     @_builtins.property
     def diagnosis(self) -> Global___Diagnosis:
-        """The diagnosis of the service. Absent: the scheduler is older."""
+        """The diagnosis of the service."""
 
     def __init__(
         self,
@@ -4991,7 +4977,7 @@ class Task(_message.Message):
     """The task has been told to stop."""
     runs_revision: _builtins.int
     """The newest revision that the task matches; one that changed only counts or policies keeps its
-    tasks. 0: the scheduler is too old to report it.
+    tasks.
     """
     traffic_percent: _builtins.int
     """Percent of the service's traffic that its revision gets during a canary update; absent: there
@@ -5007,7 +4993,7 @@ class Task(_message.Message):
     """The entry is history: a task that was replaced, or an earlier container of a task."""
     is_queued: _builtins.bool
     """The slot has no task and waits for a dependency, a volume operation or its turn, so no node has
-    refused it. Absent: it has a task, or the scheduler is older.
+    refused it. Absent: it has a task.
     """
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
@@ -5031,13 +5017,11 @@ class Task(_message.Message):
 
     @_builtins.property
     def job_result(self) -> Global___JobResult:
-        """How this slot of a job ended, once its task is gone; absent: it has not ended, or the scheduler
-        is older.
-        """
+        """How this slot of a job ended, once its task is gone; absent: it has not ended."""
 
     @_builtins.property
     def urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The URLs of its service's first 4 ingress routes. Empty: none, or the scheduler is older."""
+        """The URLs of its service's first 4 ingress routes. Empty: none."""
 
     def __init__(
         self,
@@ -5522,9 +5506,7 @@ class UpdateNodeResponse(_message.Message):
     ACTIONS_FIELD_NUMBER: _builtins.int
     LEAVES_ANONYMOUS_DATA_FIELD_NUMBER: _builtins.int
     leaves_anonymous_data: _builtins.bool
-    """A drain leaves the files of an anonymous volume behind, and a warning in `header` names them.
-    False before `wire_minor` 20.
-    """
+    """A drain leaves the files of an anonymous volume behind, and a warning in `header` names them."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -5611,9 +5593,7 @@ class RemoveNodeResponse(_message.Message):
     MOVED_FIELD_NUMBER: _builtins.int
     IS_DATA_CHECKED_FIELD_NUMBER: _builtins.int
     is_data_checked: _builtins.bool
-    """Whether `keep_data` was checked. False: the scheduler is of an earlier release, which ignores
-    `keep_data`.
-    """
+    """Whether `keep_data` was checked."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -6310,7 +6290,7 @@ class WatchRequest(_message.Message):
     with_usage: _builtins.bool
     """Send what tasks and nodes use, every 5 s."""
     without_environment: _builtins.bool
-    """Leave out the environments of services. It came with wire_minor 2; older schedulers send them."""
+    """Leave out the environments of services."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -6554,9 +6534,7 @@ class StreamLogsResponse(_message.Message):
     NOTICES_FIELD_NUMBER: _builtins.int
     IS_FILTERED_FIELD_NUMBER: _builtins.int
     is_filtered: _builtins.bool
-    """The query's `previous`, `revision` or `grep` is applied; in the first message only. A leader
-    before wire_minor 10 ignores them.
-    """
+    """The query's `previous`, `revision` or `grep` is applied; in the first message only."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header; in the first message only.
@@ -7040,7 +7018,7 @@ class LoadImageResponse(_message.Message):
     ended before it was whole.
     """
     source_node: _builtins.str
-    """Name of the node that it was copied from; empty: none, or the leader is of an older release."""
+    """Name of the node that it was copied from; empty: none."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -8508,7 +8486,7 @@ class StartTakeoverRequest(_message.Message):
     accepts_differences: _builtins.bool
     """Go on although the project differs from the containers, unless data would be left behind."""
     omits_plugin: _builtins.bool
-    """Do not make `docker compose` on the node run `dray compose`. Since `wire_minor` 20."""
+    """Do not make `docker compose` on the node run `dray compose`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -9267,7 +9245,7 @@ class UpdateWebRequest(_message.Message):
 
     @_builtins.property
     def allow_list(self) -> Global___WebAllowList:
-        """Replaces the address list. Absent: it stays. Since wire_minor 20."""
+        """Replaces the address list. Absent: it stays."""
 
     def __init__(
         self,
@@ -9307,7 +9285,7 @@ class WebAllowList(_message.Message):
     ALLOW_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
     host: _builtins.str
-    """Use it instead of `UpdateWebRequest.host`, with which an earlier release would serve everybody."""
+    """The dashboard's host name. With an address list, use it instead of `UpdateWebRequest.host`."""
     @_builtins.property
     def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Addresses and networks (CIDR), at most 64; empty: all."""
@@ -10868,8 +10846,8 @@ class ReplaceAuthorityResponse(_message.Message):
 
     @_builtins.property
     def managers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Addresses of the managers for which etcd keeps its own authority: an older release runs there, or
-        etcd has not started again since the last replacement.
+        """Addresses of the managers for which etcd keeps its own authority: etcd has not started again
+        since the last replacement.
         """
 
     def __init__(
@@ -11870,7 +11848,7 @@ class ListProtectedVolumesResponse(_message.Message):
     UNPROTECTED_FIELD_NUMBER: _builtins.int
     LISTS_UNPROTECTED_FIELD_NUMBER: _builtins.int
     lists_unprotected: _builtins.bool
-    """`unprotected` is filled: it was asked for, and the scheduler is not older."""
+    """`unprotected` is filled: it was asked for."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -13776,7 +13754,7 @@ class ListProblemsResponse(_message.Message):
 
     @_builtins.property
     def diagnosis(self) -> Global___Diagnosis:
-        """The diagnosis of the present state. Absent: it was not asked for, or the scheduler is older."""
+        """The diagnosis of the present state. Absent: it was not asked for."""
 
     def __init__(
         self,

@@ -920,7 +920,7 @@ class ClusterServiceServicer:
 
     def ApplyCompose(self, request, context):
         """Loads Compose files from the request and applies their project, without waiting for its tasks.
-        Allow 400 s: new images are pulled first. Older schedulers respond with UNIMPLEMENTED.
+        Allow 400 s: new images are pulled first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -941,7 +941,7 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetConfig(self, request, context):
-        """Returns the content of a config. Older schedulers answer UNIMPLEMENTED.
+        """Returns the content of a config.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -963,7 +963,6 @@ class ClusterServiceServicer:
 
     def TearDownProject(self, request, context):
         """Removes a project with the volumes of some services, as `docker compose down --volumes` does.
-        Older schedulers answer UNIMPLEMENTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1171,7 +1170,7 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetDaemonLogs(self, request, context):
-        """Returns the logs of one node's daemons, likewise. UNIMPLEMENTED: the node is older.
+        """Returns the logs of one node's daemons, likewise.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1199,7 +1198,7 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def UpdateCluster(self, request, context):
-        """Changes settings of the whole cluster. From `wire_minor` 8 on.
+        """Changes settings of the whole cluster.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1220,8 +1219,7 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetUsageHistory(self, request, context):
-        """Returns what a node and the slots on it have used in the last hour. Nodes of older versions
-        answer UNIMPLEMENTED.
+        """Returns what a node and the slots on it have used in the last hour.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1503,7 +1501,7 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListComposeProjects(self, request, context):
-        """Lists the projects of `docker compose` on the nodes. From `wire_minor` 17 on, like the next.
+        """Lists the projects of `docker compose` on the nodes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

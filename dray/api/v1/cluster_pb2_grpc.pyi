@@ -99,22 +99,20 @@ class ClusterServiceStub:
     """Does what ApplyProject does, for a project that is too large for one message."""
     ApplyCompose: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ApplyComposeRequest, _cluster_pb2.ApplyComposeResponse]
     """Loads Compose files from the request and applies their project, without waiting for its tasks.
-    Allow 400 s: new images are pulled first. Older schedulers respond with UNIMPLEMENTED.
+    Allow 400 s: new images are pulled first.
     """
     GetProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetProjectRequest, _cluster_pb2.GetProjectResponse]
     """Returns one project with what was asked for it."""
     GetLargeProject: _grpc.UnaryStreamMultiCallable[_cluster_pb2.GetLargeProjectRequest, _cluster_pb2.GetLargeProjectResponse]
     """Does what GetProject does, for a project that is too large for one message."""
     GetConfig: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetConfigRequest, _cluster_pb2.GetConfigResponse]
-    """Returns the content of a config. Older schedulers answer UNIMPLEMENTED."""
+    """Returns the content of a config."""
     ListProjects: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListProjectsRequest, _cluster_pb2.ListProjectsResponse]
     """Lists projects by name."""
     RemoveProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveProjectRequest, _cluster_pb2.RemoveProjectResponse]
     """Stops and removes all of a project."""
     TearDownProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TearDownProjectRequest, _cluster_pb2.TearDownProjectResponse]
-    """Removes a project with the volumes of some services, as `docker compose down --volumes` does.
-    Older schedulers answer UNIMPLEMENTED.
-    """
+    """Removes a project with the volumes of some services, as `docker compose down --volumes` does."""
     GetService: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetServiceRequest, _cluster_pb2.GetServiceResponse]
     """Returns one service with its newest revision."""
     ListServices: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListServicesRequest, _cluster_pb2.ListServicesResponse]
@@ -182,7 +180,7 @@ class ClusterServiceStub:
     GetSupportReport: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetSupportReportRequest, _cluster_pb2.GetSupportReportResponse]
     """Returns the cluster's state for a bug report, without specs, container output and secrets."""
     GetDaemonLogs: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetDaemonLogsRequest, _cluster_pb2.GetDaemonLogsResponse]
-    """Returns the logs of one node's daemons, likewise. UNIMPLEMENTED: the node is older."""
+    """Returns the logs of one node's daemons, likewise."""
     PlanRebalance: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PlanRebalanceRequest, _cluster_pb2.PlanRebalanceResponse]
     """Says which few moves would even out the nodes, or empty some. Changes nothing."""
     GetRebalancing: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetRebalancingRequest, _cluster_pb2.GetRebalancingResponse]
@@ -190,15 +188,13 @@ class ClusterServiceStub:
     UpdateRebalancing: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateRebalancingRequest, _cluster_pb2.UpdateRebalancingResponse]
     """Begins or stops such moves, or says when the cluster makes them by itself."""
     UpdateCluster: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateClusterRequest, _cluster_pb2.UpdateClusterResponse]
-    """Changes settings of the whole cluster. From `wire_minor` 8 on."""
+    """Changes settings of the whole cluster."""
     ListEvents: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListEventsRequest, _cluster_pb2.ListEventsResponse]
     """Lists events, newest first."""
     Watch: _grpc.UnaryStreamMultiCallable[_cluster_pb2.WatchRequest, _cluster_pb2.WatchResponse]
     """Streams objects as they are and then every change. Resumes from a store revision."""
     GetUsageHistory: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetUsageHistoryRequest, _cluster_pb2.GetUsageHistoryResponse]
-    """Returns what a node and the slots on it have used in the last hour. Nodes of older versions
-    answer UNIMPLEMENTED.
-    """
+    """Returns what a node and the slots on it have used in the last hour."""
     ExplainDns: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ExplainDnsRequest, _cluster_pb2.ExplainDnsResponse]
     """Says what a node's DNS answers for a name, and why."""
     StreamLogs: _grpc.UnaryStreamMultiCallable[_cluster_pb2.StreamLogsRequest, _cluster_pb2.StreamLogsResponse]
@@ -282,7 +278,7 @@ class ClusterServiceStub:
     UpdateDirectory: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateDirectoryRequest, _cluster_pb2.UpdateDirectoryResponse]
     """Brings the edits of an uploaded version into the volume of a local directory."""
     ListComposeProjects: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListComposeProjectsRequest, _cluster_pb2.ListComposeProjectsResponse]
-    """Lists the projects of `docker compose` on the nodes. From `wire_minor` 17 on, like the next."""
+    """Lists the projects of `docker compose` on the nodes."""
     ReadComposeFile: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ReadComposeFileRequest, _cluster_pb2.ReadComposeFileResponse]
     """Reads one of the files of such a project from its node."""
     StartTakeover: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.StartTakeoverRequest, _cluster_pb2.StartTakeoverResponse]
@@ -413,22 +409,20 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Does what ApplyProject does, for a project that is too large for one message."""
     ApplyCompose: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ApplyComposeRequest, _cluster_pb2.ApplyComposeResponse]  # type: ignore[assignment]
     """Loads Compose files from the request and applies their project, without waiting for its tasks.
-    Allow 400 s: new images are pulled first. Older schedulers respond with UNIMPLEMENTED.
+    Allow 400 s: new images are pulled first.
     """
     GetProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetProjectRequest, _cluster_pb2.GetProjectResponse]  # type: ignore[assignment]
     """Returns one project with what was asked for it."""
     GetLargeProject: _aio.UnaryStreamMultiCallable[_cluster_pb2.GetLargeProjectRequest, _cluster_pb2.GetLargeProjectResponse]  # type: ignore[assignment]
     """Does what GetProject does, for a project that is too large for one message."""
     GetConfig: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetConfigRequest, _cluster_pb2.GetConfigResponse]  # type: ignore[assignment]
-    """Returns the content of a config. Older schedulers answer UNIMPLEMENTED."""
+    """Returns the content of a config."""
     ListProjects: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListProjectsRequest, _cluster_pb2.ListProjectsResponse]  # type: ignore[assignment]
     """Lists projects by name."""
     RemoveProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveProjectRequest, _cluster_pb2.RemoveProjectResponse]  # type: ignore[assignment]
     """Stops and removes all of a project."""
     TearDownProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TearDownProjectRequest, _cluster_pb2.TearDownProjectResponse]  # type: ignore[assignment]
-    """Removes a project with the volumes of some services, as `docker compose down --volumes` does.
-    Older schedulers answer UNIMPLEMENTED.
-    """
+    """Removes a project with the volumes of some services, as `docker compose down --volumes` does."""
     GetService: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetServiceRequest, _cluster_pb2.GetServiceResponse]  # type: ignore[assignment]
     """Returns one service with its newest revision."""
     ListServices: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListServicesRequest, _cluster_pb2.ListServicesResponse]  # type: ignore[assignment]
@@ -496,7 +490,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     GetSupportReport: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetSupportReportRequest, _cluster_pb2.GetSupportReportResponse]  # type: ignore[assignment]
     """Returns the cluster's state for a bug report, without specs, container output and secrets."""
     GetDaemonLogs: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetDaemonLogsRequest, _cluster_pb2.GetDaemonLogsResponse]  # type: ignore[assignment]
-    """Returns the logs of one node's daemons, likewise. UNIMPLEMENTED: the node is older."""
+    """Returns the logs of one node's daemons, likewise."""
     PlanRebalance: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PlanRebalanceRequest, _cluster_pb2.PlanRebalanceResponse]  # type: ignore[assignment]
     """Says which few moves would even out the nodes, or empty some. Changes nothing."""
     GetRebalancing: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetRebalancingRequest, _cluster_pb2.GetRebalancingResponse]  # type: ignore[assignment]
@@ -504,15 +498,13 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     UpdateRebalancing: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateRebalancingRequest, _cluster_pb2.UpdateRebalancingResponse]  # type: ignore[assignment]
     """Begins or stops such moves, or says when the cluster makes them by itself."""
     UpdateCluster: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateClusterRequest, _cluster_pb2.UpdateClusterResponse]  # type: ignore[assignment]
-    """Changes settings of the whole cluster. From `wire_minor` 8 on."""
+    """Changes settings of the whole cluster."""
     ListEvents: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListEventsRequest, _cluster_pb2.ListEventsResponse]  # type: ignore[assignment]
     """Lists events, newest first."""
     Watch: _aio.UnaryStreamMultiCallable[_cluster_pb2.WatchRequest, _cluster_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams objects as they are and then every change. Resumes from a store revision."""
     GetUsageHistory: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetUsageHistoryRequest, _cluster_pb2.GetUsageHistoryResponse]  # type: ignore[assignment]
-    """Returns what a node and the slots on it have used in the last hour. Nodes of older versions
-    answer UNIMPLEMENTED.
-    """
+    """Returns what a node and the slots on it have used in the last hour."""
     ExplainDns: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ExplainDnsRequest, _cluster_pb2.ExplainDnsResponse]  # type: ignore[assignment]
     """Says what a node's DNS answers for a name, and why."""
     StreamLogs: _aio.UnaryStreamMultiCallable[_cluster_pb2.StreamLogsRequest, _cluster_pb2.StreamLogsResponse]  # type: ignore[assignment]
@@ -596,7 +588,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     UpdateDirectory: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateDirectoryRequest, _cluster_pb2.UpdateDirectoryResponse]  # type: ignore[assignment]
     """Brings the edits of an uploaded version into the volume of a local directory."""
     ListComposeProjects: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListComposeProjectsRequest, _cluster_pb2.ListComposeProjectsResponse]  # type: ignore[assignment]
-    """Lists the projects of `docker compose` on the nodes. From `wire_minor` 17 on, like the next."""
+    """Lists the projects of `docker compose` on the nodes."""
     ReadComposeFile: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ReadComposeFileRequest, _cluster_pb2.ReadComposeFileResponse]  # type: ignore[assignment]
     """Reads one of the files of such a project from its node."""
     StartTakeover: _aio.UnaryUnaryMultiCallable[_cluster_pb2.StartTakeoverRequest, _cluster_pb2.StartTakeoverResponse]  # type: ignore[assignment]
@@ -868,7 +860,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.ApplyComposeResponse, _abc.Awaitable[_cluster_pb2.ApplyComposeResponse]]:
         """Loads Compose files from the request and applies their project, without waiting for its tasks.
-        Allow 400 s: new images are pulled first. Older schedulers respond with UNIMPLEMENTED.
+        Allow 400 s: new images are pulled first.
         """
 
     @_abc_1.abstractmethod
@@ -893,7 +885,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.GetConfigRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetConfigResponse, _abc.Awaitable[_cluster_pb2.GetConfigResponse]]:
-        """Returns the content of a config. Older schedulers answer UNIMPLEMENTED."""
+        """Returns the content of a config."""
 
     @_abc_1.abstractmethod
     def ListProjects(
@@ -917,9 +909,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.TearDownProjectRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.TearDownProjectResponse, _abc.Awaitable[_cluster_pb2.TearDownProjectResponse]]:
-        """Removes a project with the volumes of some services, as `docker compose down --volumes` does.
-        Older schedulers answer UNIMPLEMENTED.
-        """
+        """Removes a project with the volumes of some services, as `docker compose down --volumes` does."""
 
     @_abc_1.abstractmethod
     def GetService(
@@ -1161,7 +1151,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.GetDaemonLogsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetDaemonLogsResponse, _abc.Awaitable[_cluster_pb2.GetDaemonLogsResponse]]:
-        """Returns the logs of one node's daemons, likewise. UNIMPLEMENTED: the node is older."""
+        """Returns the logs of one node's daemons, likewise."""
 
     @_abc_1.abstractmethod
     def PlanRebalance(
@@ -1193,7 +1183,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.UpdateClusterRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.UpdateClusterResponse, _abc.Awaitable[_cluster_pb2.UpdateClusterResponse]]:
-        """Changes settings of the whole cluster. From `wire_minor` 8 on."""
+        """Changes settings of the whole cluster."""
 
     @_abc_1.abstractmethod
     def ListEvents(
@@ -1217,9 +1207,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.GetUsageHistoryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetUsageHistoryResponse, _abc.Awaitable[_cluster_pb2.GetUsageHistoryResponse]]:
-        """Returns what a node and the slots on it have used in the last hour. Nodes of older versions
-        answer UNIMPLEMENTED.
-        """
+        """Returns what a node and the slots on it have used in the last hour."""
 
     @_abc_1.abstractmethod
     def ExplainDns(
@@ -1543,7 +1531,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.ListComposeProjectsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.ListComposeProjectsResponse, _abc.Awaitable[_cluster_pb2.ListComposeProjectsResponse]]:
-        """Lists the projects of `docker compose` on the nodes. From `wire_minor` 17 on, like the next."""
+        """Lists the projects of `docker compose` on the nodes."""
 
     @_abc_1.abstractmethod
     def ReadComposeFile(

@@ -377,7 +377,7 @@ class SessionRequest(_message.Message):
 
     @_builtins.property
     def grant_request(self) -> Global___GrantRequest:
-        """Asks for the right to run singletons (wire_minor 6)."""
+        """Asks for the right to run singletons."""
 
     @_builtins.property
     def requests(self) -> Global___RequestReport:
@@ -385,11 +385,11 @@ class SessionRequest(_message.Message):
 
     @_builtins.property
     def encryption(self) -> Global___EncryptionReport:
-        """How far the node is with the network's encryption (wire_minor 11)."""
+        """How far the node is with the network's encryption."""
 
     @_builtins.property
     def upgrade(self) -> Global___UpgradeReport:
-        """The node's release, and its last step of an upgrade (wire_minor 13)."""
+        """The node's release, and its last step of an upgrade."""
 
     @_builtins.property
     def kept_volumes(self) -> Global___KeptVolumeReport:
@@ -912,13 +912,11 @@ class FaultReport(_message.Message):
 
     @_builtins.property
     def damaged_objects(self) -> _containers.RepeatedCompositeFieldContainer[Global___DamagedObject]:
-        """The damaged objects, at most 100; they are no faults of the node as a whole. Since wire minor
-        20.
-        """
+        """The damaged objects, at most 100; they are no faults of the node as a whole."""
 
     @_builtins.property
     def conflicts(self) -> _containers.RepeatedCompositeFieldContainer[Global___ContainerConflict]:
-        """The containers that are in the way of a service, at most 100. Since wire minor 20."""
+        """The containers that are in the way of a service, at most 100."""
 
     def __init__(
         self,
@@ -1234,7 +1232,7 @@ class TaskLayer(_message.Message):
 
     @_builtins.property
     def changed_files(self) -> _types_pb2.ChangedFiles:
-        """The response to `list_files_of`. Absent: that was not set, or the node is of an older release."""
+        """The response to `list_files_of`. Absent: that was not set."""
 
     def __init__(
         self,
@@ -1350,9 +1348,7 @@ class NodeVolume(_message.Message):
     may have data.
     """
     has_database: _builtins.bool
-    """The volume has the files of a database, and is not dispensable. Older nodes check only
-    anonymous volumes.
-    """
+    """The volume has the files of a database, and is not dispensable."""
     is_unreadable: _builtins.bool
     """The volume's files are in a storage pool that is missing, cannot be mounted, or lacks them."""
     is_adopted: _builtins.bool
@@ -1701,7 +1697,7 @@ class SessionResponse(_message.Message):
 
     @_builtins.property
     def grants(self) -> Global___GrantReply:
-        """Which singletons may run (wire_minor 6)."""
+        """Which singletons may run."""
 
     @_builtins.property
     def ingress(self) -> Global___IngressConfig:
@@ -1709,7 +1705,7 @@ class SessionResponse(_message.Message):
 
     @_builtins.property
     def upgrade(self) -> Global___UpgradeOrder:
-        """Carry out a step of an upgrade (wire_minor 13)."""
+        """Carry out a step of an upgrade."""
 
     @_builtins.property
     def release_volumes(self) -> Global___SessionResponse.ReleaseVolumes:
@@ -2192,7 +2188,7 @@ class IngressCertificate(_message.Message):
 
     A certificate chain for the proxies and its private key, as PEM.
 
-    It is served only for `host`, whatever other names it has. Older leaders leave that empty.
+    It is served only for `host`, whatever other names it has.
     python: required=chain,private_key
     """
 
@@ -2208,7 +2204,7 @@ class IngressCertificate(_message.Message):
     python: no_repr
     """
     host: _builtins.str
-    """The only host name to serve it for, whatever other names it has. Empty from older leaders."""
+    """The only host name to serve it for, whatever other names it has."""
     def __init__(
         self,
         *,
@@ -3048,8 +3044,7 @@ Global___BundleArchive: _TypeAlias = BundleArchive  # noqa: Y015
 
 @_typing.final
 class ProjectImageRequest(_message.Message):
-    """A tenant's request about the images of one project; exactly one of the three is set. It is a
-    separate purpose so that older nodes refuse it.
+    """A tenant's request about the images of one project; exactly one of the three is set.
     python: required=project
     """
 
@@ -3761,12 +3756,10 @@ class StorageRemoval(_message.Message):
     build_cache: _builtins.bool
     """Also remove the build cache."""
     build_cache_unused_s: _builtins.int
-    """Remove only the build cache that no build has used for this many seconds; 0: all of it, which
-    an older node always removes.
-    """
+    """Remove only the build cache that no build has used for this many seconds; 0: all of it."""
     removes_kept_containers: _builtins.bool
     """The containers of stopped services go with their anonymous volumes, as they always do with
-    named ones. Otherwise, and on an older node, such a volume stays.
+    named ones. Otherwise, such a volume stays.
     """
     @_builtins.property
     def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

@@ -101,8 +101,8 @@ class NodeServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CheckIdentity(self, request, context):
-        """Asks whether another host runs under the caller's node id, as after a disk was cloned
-        (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
+        """Asks whether another host runs under the caller's node id, as after a disk was cloned. Only the
+        leader answers; other schedulers return UNAVAILABLE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -126,7 +126,7 @@ class NodeServiceServicer:
 
     def ReadMetrics(self, request, context):
         """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
-        (PERMISSION_DENIED) for any other. UNIMPLEMENTED: the leader, or the node in the path, is older.
+        (PERMISSION_DENIED) for any other.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -373,7 +373,7 @@ class NodeService:
 
 
 class ManagerServiceStub:
-    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8).
+    """Served by schedulers with a managed etcd, for other schedulers.
     """
 
     def __init__(self, channel):
@@ -390,7 +390,7 @@ class ManagerServiceStub:
 
 
 class ManagerServiceServicer:
-    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8).
+    """Served by schedulers with a managed etcd, for other schedulers.
     """
 
     def CompareGenerations(self, request, context):
@@ -418,7 +418,7 @@ def add_ManagerServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ManagerService:
-    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8).
+    """Served by schedulers with a managed etcd, for other schedulers.
     """
 
     @staticmethod

@@ -63,8 +63,8 @@ class NodeServiceStub:
     assignment refers to. Refused (PERMISSION_DENIED) when no task of the node uses it.
     """
     CheckIdentity: _grpc.UnaryUnaryMultiCallable[_node_pb2.CheckIdentityRequest, _node_pb2.CheckIdentityResponse]
-    """Asks whether another host runs under the caller's node id, as after a disk was cloned
-    (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
+    """Asks whether another host runs under the caller's node id, as after a disk was cloned. Only the
+    leader answers; other schedulers return UNAVAILABLE.
     """
     RenewGrants: _grpc.UnaryUnaryMultiCallable[_node_pb2.RenewGrantsRequest, _node_pb2.RenewGrantsResponse]
     """Renews the leases of running singletons for a daemon that is starting, or whose stream is too
@@ -76,7 +76,7 @@ class NodeServiceStub:
     """
     ReadMetrics: _grpc.UnaryStreamMultiCallable[_node_pb2.ReadMetricsRequest, _node_pb2.ReadMetricsResponse]
     """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
-    (PERMISSION_DENIED) for any other. UNIMPLEMENTED: the leader, or the node in the path, is older.
+    (PERMISSION_DENIED) for any other.
     """
 
 @_typing.type_check_only
@@ -96,8 +96,8 @@ class NodeServiceAsyncStub(NodeServiceStub):
     assignment refers to. Refused (PERMISSION_DENIED) when no task of the node uses it.
     """
     CheckIdentity: _aio.UnaryUnaryMultiCallable[_node_pb2.CheckIdentityRequest, _node_pb2.CheckIdentityResponse]  # type: ignore[assignment]
-    """Asks whether another host runs under the caller's node id, as after a disk was cloned
-    (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
+    """Asks whether another host runs under the caller's node id, as after a disk was cloned. Only the
+    leader answers; other schedulers return UNAVAILABLE.
     """
     RenewGrants: _aio.UnaryUnaryMultiCallable[_node_pb2.RenewGrantsRequest, _node_pb2.RenewGrantsResponse]  # type: ignore[assignment]
     """Renews the leases of running singletons for a daemon that is starting, or whose stream is too
@@ -109,7 +109,7 @@ class NodeServiceAsyncStub(NodeServiceStub):
     """
     ReadMetrics: _aio.UnaryStreamMultiCallable[_node_pb2.ReadMetricsRequest, _node_pb2.ReadMetricsResponse]  # type: ignore[assignment]
     """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
-    (PERMISSION_DENIED) for any other. UNIMPLEMENTED: the leader, or the node in the path, is older.
+    (PERMISSION_DENIED) for any other.
     """
 
 class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -150,8 +150,8 @@ class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _node_pb2.CheckIdentityRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_node_pb2.CheckIdentityResponse, _abc.Awaitable[_node_pb2.CheckIdentityResponse]]:
-        """Asks whether another host runs under the caller's node id, as after a disk was cloned
-        (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
+        """Asks whether another host runs under the caller's node id, as after a disk was cloned. Only the
+        leader answers; other schedulers return UNAVAILABLE.
         """
 
     @_abc_1.abstractmethod
@@ -181,13 +181,13 @@ class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_node_pb2.ReadMetricsResponse], _abc.AsyncIterator[_node_pb2.ReadMetricsResponse]]:
         """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
-        (PERMISSION_DENIED) for any other. UNIMPLEMENTED: the leader, or the node in the path, is older.
+        (PERMISSION_DENIED) for any other.
         """
 
 def add_NodeServiceServicer_to_server(servicer: NodeServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class ManagerServiceStub:
-    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8)."""
+    """Served by schedulers with a managed etcd, for other schedulers."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -200,7 +200,7 @@ class ManagerServiceStub:
 
 @_typing.type_check_only
 class ManagerServiceAsyncStub(ManagerServiceStub):
-    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8)."""
+    """Served by schedulers with a managed etcd, for other schedulers."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     CompareGenerations: _aio.UnaryUnaryMultiCallable[_node_pb2.CompareGenerationsRequest, _node_pb2.CompareGenerationsResponse]  # type: ignore[assignment]
@@ -209,7 +209,7 @@ class ManagerServiceAsyncStub(ManagerServiceStub):
     """
 
 class ManagerServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8)."""
+    """Served by schedulers with a managed etcd, for other schedulers."""
 
     @_abc_1.abstractmethod
     def CompareGenerations(

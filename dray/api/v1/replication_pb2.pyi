@@ -58,7 +58,6 @@ class _ReplicaActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Replica
     REPLICA_ACTION_COPY_INTO_POOL: _ReplicaAction.ValueType  # 14
     """Copies plain volumes into the pool while they are used, so that MOVE_INTO_POOL has only their
     last changes to copy. It responds with its progress, and goes on for as long as it is repeated.
-    Since wire minor 19.
     """
 
 class ReplicaAction(_ReplicaAction, metaclass=_ReplicaActionEnumTypeWrapper):
@@ -99,7 +98,6 @@ REPLICA_ACTION_ALLOW_SHUTDOWN: ReplicaAction.ValueType  # 13
 REPLICA_ACTION_COPY_INTO_POOL: ReplicaAction.ValueType  # 14
 """Copies plain volumes into the pool while they are used, so that MOVE_INTO_POOL has only their
 last changes to copy. It responds with its progress, and goes on for as long as it is repeated.
-Since wire minor 19.
 """
 Global___ReplicaAction: _TypeAlias = ReplicaAction  # noqa: Y015
 
@@ -140,7 +138,7 @@ class WriteLease(_message.Message):
     is_revoked: _builtins.bool
     """The leader may have revoked it at a witness."""
     extension_s: _builtins.float
-    """Each renewal lasts this much longer than 10 s. Nodes before wire minor 18 stop after 10 s."""
+    """Each renewal lasts this much longer than 10 s."""
     @_builtins.property
     def witnesses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The other nodes that renew it; half of them, rounded up, suffice. Without any, it never
@@ -374,7 +372,7 @@ class ReplicaCommand(_message.Message):
     """CLONE: replaced data is kept even if it equals a snapshot, which a round may remove."""
     renews_snapshot: _builtins.bool
     """INSPECT, on a holder: the current copies still equalled the snapshot after the relay opened, so
-    its age begins again. Since wire minor 18.
+    its age begins again.
     """
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaVolume]:

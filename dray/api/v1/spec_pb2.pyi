@@ -1286,9 +1286,7 @@ class NodeCapacity(_message.Message):
 
     @_builtins.property
     def mounts(self) -> _containers.RepeatedCompositeFieldContainer[Global___NetworkMount]:
-        """The node's network file systems, and what is mounted below them, at most 64. Older nodes tell
-        none.
-        """
+        """The node's network file systems, and what is mounted below them, at most 64."""
 
     def __init__(
         self,
@@ -1572,15 +1570,11 @@ class IngressRoute(_message.Message):
 
     @_builtins.property
     def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Addresses and networks (CIDR) of the clients that may pass, at most 64; empty: all. Since
-        wire_minor 20. With this or `forward_auth`, dray sends and stores `users` with an account ":"
-        and with a colon before each name, so that an earlier release lets nobody pass. Clients need
-        not do so, but must undo it if they remove both.
-        """
+        """Addresses and networks (CIDR) of the clients that may pass, at most 64; empty: all."""
 
     @_builtins.property
     def forward_auth(self) -> Global___ForwardAuth:
-        """The service that decides about each request. Absent: none. Since wire_minor 20."""
+        """The service that decides about each request. Absent: none."""
 
     def __init__(
         self,
@@ -1757,32 +1751,29 @@ class ServiceExtensions(_message.Message):
     """What becomes of ticks that passed while no scheduler led. Absent: ONCE."""
     failover_delay_s: _builtins.float
     """How long a node must be down before its tasks are replaced, 0 to 86,400 s. Absent: the
-    cluster's delay. From `wire_minor` 8 on.
+    cluster's delay.
     """
     volume_loss_max_s: _builtins.float
     """The service fails over to a replica of its volumes automatically if at most this many seconds
-    of writes are lost, up to 604,800 s. Absent: never. With a duration, `volume_loss` is WAIT, so
-    an older leader waits.
+    of writes are lost, up to 604,800 s. Absent: never. With a duration, `volume_loss` is WAIT.
     """
     prefer_same_zone: _builtins.bool
-    """Connections go to replicas in the caller's zone while one is ready. From `wire_minor` 12 on."""
+    """Connections go to replicas in the caller's zone while one is ready."""
     on_unhealthy: Global___UnhealthyAction.ValueType
     """What a node does with an unhealthy container. Absent: KEEP for a container with data, otherwise
-    RESTART. From `wire_minor` 14 on.
+    RESTART.
     """
     has_swarm_defaults: _builtins.bool
     """The Docker API created it, so an absent `on_unhealthy` means RESTART_AT_ONCE. It alone makes no
-    new revision. From `wire_minor` 14 on.
+    new revision.
     """
     skips_port_check: _builtins.bool
-    """A task without a health check serves as soon as it starts (`x-dray.wait_for_ports: false`).
-    From `wire_minor` 16 on.
-    """
+    """A task without a health check serves as soon as it starts (`x-dray.wait_for_ports: false`)."""
     has_explicit_wait: _builtins.bool
     """The file says `volume_loss: wait`, so the cluster's default does not apply."""
     on_restart: Global___RestartAction.ValueType
     """Which container a replica gets when it starts again on its node. Absent: KEEP, or REPLACE with
-    `has_swarm_defaults`. From `wire_minor` 19 on.
+    `has_swarm_defaults`.
     """
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
@@ -2115,7 +2106,7 @@ class Mount(_message.Message):
     """Path inside the image of IMAGE."""
     files_digest: _builtins.str
     """The version of a local path. TMPFS: its files take the place of the tmpfs, read-only. VOLUME:
-    that of a single file, so that an edit replaces the container. Since wire minor 17.
+    that of a single file, so that an edit replaces the container.
     """
     @_builtins.property
     def bind(self) -> Global___BindOptions:
@@ -2131,7 +2122,7 @@ class Mount(_message.Message):
 
     @_builtins.property
     def server_directory(self) -> Global___ServerDirectory:
-        """TMPFS: this directory takes the place of the tmpfs, read-only. Since wire minor 18."""
+        """TMPFS: this directory takes the place of the tmpfs, read-only."""
 
     def __init__(
         self,
@@ -2614,13 +2605,12 @@ class ContainerSpec(_message.Message):
     """Compose's `isolation`; empty: the engine's default."""
     placeholders: _builtins.bool
     """Each task gets its own text for `{{.Task.Slot}}` and the like in host name, environment, mounts
-    and their volumes, and in configs and secrets with a template driver. It came with wire_minor 4;
-    older nodes get no such tasks.
+    and their volumes, and in configs and secrets with a template driver.
     """
     engine_socket: _builtins.bool
     """Docker's socket among its mounts is that of the node's engine, not the cluster's."""
     read_metrics: _builtins.bool
-    """The node serves the cluster's metrics on 127.0.0.1:7408 in the container. Older nodes do not."""
+    """The node serves the cluster's metrics on 127.0.0.1:7408 in the container."""
     @_builtins.property
     def image(self) -> Global___ImageOptions:
         """Which image. Refused when absent."""
@@ -2870,13 +2860,9 @@ class UpdatePolicy(_message.Message):
     paused. It alone makes no new revision.
     """
     has_default_order: _builtins.bool
-    """The Compose file has no `order`, so the successor starts first where that is safe. From
-    `wire_minor` 16 on.
-    """
+    """The Compose file has no `order`, so the successor starts first where that is safe."""
     has_default_monitor: _builtins.bool
-    """The Compose file has no `monitor`, so only the first new task must outlive it. From
-    `wire_minor` 16 on.
-    """
+    """The Compose file has no `monitor`, so only the first new task must outlive it."""
     def __init__(
         self,
         *,
@@ -3009,11 +2995,11 @@ class PublishedPort(_message.Message):
     """"http", "grpc" …; for people and proxies."""
     takes_over: _builtins.bool
     """New connections come here also while another program of the node has the port, as when a
-    service moves from there. Only where all nodes have `wire_minor` 5.
+    service moves from there.
     """
     target_end: _builtins.int
     """Last container port of a range, which is published one to one from `published` on; 0: one port.
-    Only in services with more than 256 ports. Nodes before `wire_minor` 16 get no such tasks.
+    Only in services with more than 256 ports.
     """
     def __init__(
         self,
@@ -3520,7 +3506,7 @@ class VolumeSpec(_message.Message):
     """The file says `copies: 1`, so the cluster's default does not apply."""
     has_explicit_interval: _builtins.bool
     """The file says `every: 15s`. Without this, that interval means that changes are sent as they
-    come. Since wire minor 18.
+    come.
     """
     @_builtins.property
     def driver_opts(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
@@ -3536,7 +3522,7 @@ class VolumeSpec(_message.Message):
 
     @_builtins.property
     def local(self) -> Global___LocalDirectory:
-        """The volume stands for a path beside the Compose file, which is its key. Since wire minor 17."""
+        """The volume stands for a path beside the Compose file, which is its key."""
 
     def __init__(
         self,
@@ -3677,7 +3663,7 @@ class SecretSpec(_message.Message):
     """"golang" to fill in placeholders; empty: none."""
     stored_key: _builtins.str
     """In a request: the key of the project's stored secret whose value it takes, instead of
-    `content`. Never stored. From `wire_minor` 17 on.
+    `content`. Never stored.
     """
     @_builtins.property
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
@@ -3736,10 +3722,10 @@ class ProjectSource(_message.Message):
     """
     notice_digests: _builtins.bytes
     """Four bytes for each warning that held when the files were deployed, so that `dray up` shows
-    only new ones. Empty: unknown. An older scheduler drops it.
+    only new ones. Empty: unknown.
     """
     has_compose_names: _builtins.bool
-    """The project's containers get Compose's names. Once stored, it stays. Since `wire_minor` 20."""
+    """The project's containers get Compose's names. Once stored, it stays."""
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Compose files in the order of merging, relative to the project directory; "-" for a pipe."""
@@ -3751,7 +3737,7 @@ class ProjectSource(_message.Message):
     @_builtins.property
     def git_remotes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The remotes of the checkout as HOST/PATH, without credentials; `origin` comes first. Empty:
-        unknown. A scheduler before `wire_minor` 20 drops them.
+        unknown.
         """
 
     def __init__(

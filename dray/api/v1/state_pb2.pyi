@@ -250,7 +250,7 @@ class _FaultKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_FaultKind.V
     FAULT_KIND_DAEMON_LATE: _FaultKind.ValueType  # 10
     """The daemon's loops run late: the machine is starved."""
     FAULT_KIND_CERTIFICATE: _FaultKind.ValueType  # 11
-    """The node's certificate ends soon, has ended, or is refused. Since wire minor 3."""
+    """The node's certificate ends soon, has ended, or is refused."""
 
 class FaultKind(_FaultKind, metaclass=_FaultKindEnumTypeWrapper):
     """A flag beside the condition: something is wrong, the node still counts."""
@@ -278,7 +278,7 @@ FAULT_KIND_CLONE: FaultKind.ValueType  # 9
 FAULT_KIND_DAEMON_LATE: FaultKind.ValueType  # 10
 """The daemon's loops run late: the machine is starved."""
 FAULT_KIND_CERTIFICATE: FaultKind.ValueType  # 11
-"""The node's certificate ends soon, has ended, or is refused. Since wire minor 3."""
+"""The node's certificate ends soon, has ended, or is refused."""
 Global___FaultKind: _TypeAlias = FaultKind  # noqa: Y015
 
 class _MemberState:
@@ -639,9 +639,7 @@ class AttemptReport(_message.Message):
     image_digest: _builtins.str
     """Digest that the image reference was resolved to; empty before PULLING is done."""
     restarts_total: _builtins.int
-    """How often a container of the task ended by itself or lost its lease, and was restarted. 0 from
-    older nodes.
-    """
+    """How often a container of the task ended by itself or lost its lease, and was restarted."""
     interruption: _builtins.str
     """Why the task's last container was ended by dray or a reboot. Such a task restarts at once, so
     no report may show that end. Empty: it ended by itself, or that is unknown.
@@ -649,13 +647,9 @@ class AttemptReport(_message.Message):
     awaits_successor: _builtins.bool
     """Whether the task's node has not begun an ordered stop, because the successor may be lost."""
     is_rebooted: _builtins.bool
-    """Whether the task's container ended in a reboot, which the engine has yet to confirm. False from
-    older nodes.
-    """
+    """Whether the task's container ended in a reboot, which the engine has yet to confirm."""
     has_hook_failed: _builtins.bool
-    """Whether the container was stopped although a pre_stop hook failed, as `reason` says. False from
-    older nodes.
-    """
+    """Whether the container was stopped although a pre_stop hook failed, as `reason` says."""
     container_number: _builtins.int
     """The number in the name, the labels and the log lines of its container; 0: that of the attempt."""
     has_run_well: _builtins.bool
@@ -663,7 +657,7 @@ class AttemptReport(_message.Message):
     @_builtins.property
     def short_runs_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """How many seconds its last containers ran that ended early one after another, oldest first; at
-        most 3. Empty: the last one ran well, or the node is older.
+        most 3. Empty: the last one ran well.
         """
 
     @_builtins.property
@@ -1015,11 +1009,9 @@ class TaskSpecEntry(_message.Message):
     has_ingress: _builtins.bool
     """The cluster's proxies send it requests."""
     is_attached: _builtins.bool
-    """The task's container starts once a client has attached. Nodes before wire_minor 15 get no such
-    tasks.
-    """
+    """The task's container starts once a client has attached."""
     keeps_container: _builtins.bool
-    """A task starts its container again, rather than a new one. From `wire_minor` 19 on."""
+    """A task starts its container again, rather than a new one."""
     creates_container: _builtins.bool
     """A task that arrives with `stop` gets its container, which is not started."""
     @_builtins.property
@@ -1210,9 +1202,7 @@ class Assignment(_message.Message):
 
     @_builtins.property
     def kept_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Tasks that may be assigned again, so the node keeps their stopped containers. Sorted. From
-        `wire_minor` 19 on.
-        """
+        """Tasks that may be assigned again, so the node keeps their stopped containers. Sorted."""
 
     @_builtins.property
     def startable_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
@@ -1263,9 +1253,7 @@ class ProjectParts(_message.Message):
     project: _builtins.str
     """Name of the project."""
     has_compose_names: _builtins.bool
-    """Each slot's serving container gets the name that it would have under Compose. Since wire
-    minor 20, like the next fields.
-    """
+    """Each slot's serving container gets the name that it would have under Compose."""
     import_node_id: _builtins.bytes
     """The node on which the project was imported, and which stops Compose's containers of it."""
     import_directory: _builtins.str
@@ -1612,9 +1600,7 @@ class Fault(_message.Message):
     """Whether the fault is about nothing but those ports."""
     @_builtins.property
     def unpublished(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The services, as PROJECT/SERVICE, whose ports it keeps from being published; at most 32. Empty
-        from older nodes.
-        """
+        """The services, as PROJECT/SERVICE, whose ports it keeps from being published; at most 32."""
 
     @_builtins.property
     def silent_peers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1760,9 +1746,9 @@ class NodeInfo(_message.Message):
     replicated.
     """
     sends_directly: _builtins.bool
-    """The node takes a `TransferGrant`; older releases do not."""
+    """The node takes a `TransferGrant`."""
     inspects_layers: _builtins.bool
-    """The node responds to a `LayerQuery`; older releases do not."""
+    """The node responds to a `LayerQuery`."""
     is_shutting_down: _builtins.bool
     """The node's host shuts down, and it asks for its replicated volumes to be handed over."""
     lacks_return_path: _builtins.bool
@@ -1787,9 +1773,7 @@ class NodeInfo(_message.Message):
 
     @_builtins.property
     def os_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """`ID` and `ID_LIKE` of its os-release, at most 8. Empty: an older release, whose capabilities
-        are unknown.
-        """
+        """`ID` and `ID_LIKE` of its os-release, at most 8. Empty: unknown."""
 
     @_builtins.property
     def missing_capabilities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2079,14 +2063,14 @@ class NodeUsage(_message.Message):
     etcd_disk_full: _builtins.bool
     """The disk of /var/lib/etcd has no room for etcd's next log: a server of etcd there stops."""
     memory_total_bytes: _builtins.int
-    """All memory of the host. 0: the node is older, and reports none of the fields below."""
+    """All memory of the host."""
     other_cpu_millis: _builtins.int
     """CPU that programs other than tasks use beyond the system reserve, averaged over minutes."""
     other_memory_bytes: _builtins.int
     """Memory that they use beyond the system reserve."""
     memory_fault: _builtins.str
     """Why the node is under sustained memory pressure; empty: it is not. This fault is no FaultKind,
-    because older clients reject a kind that they do not know.
+    because a client rejects a kind that it does not know.
     """
     memory_missing_bytes: _builtins.int
     """How much memory must be freed to end that fault; 0: none, or the fault is about to end."""

@@ -137,9 +137,7 @@ class LogQuery(_message.Message):
     project with the same name.
     """
     previous: _builtins.bool
-    """Only the container of each slot that ended last; `follow` has no effect. Since wire_minor 10,
-    as are the fields below.
-    """
+    """Only the container of each slot that ended last; `follow` has no effect."""
     revision: _builtins.int
     """Only containers of this revision of the one service named; absent: of all."""
     grep: _builtins.str
@@ -373,19 +371,17 @@ class ExecStart(_message.Message):
     attach: _builtins.bool
     """Run no command, but connect to the container of an attached run, which then starts. Its attempt
     must be STARTING. Only `target.task_id` and `size` count. The caller ends the call after the
-    exit code; ending it before `stdin_end` kills the container. Since wire_minor 15.
+    exit code; ending it before `stdin_end` kills the container.
     """
     hang_up: _builtins.bool
     """Send the command SIGHUP if the call ends first, also when it is revoked or broken. Otherwise,
-    and on an older node, the command keeps running.
+    the command keeps running.
     """
     signal: _builtins.str
-    """Run no command, but send the container's main process this signal: a name or a number. Since
-    wire_minor 20.
-    """
+    """Run no command, but send the container's main process this signal: a name or a number."""
     lists_processes: _builtins.bool
     """Run no command, but send Docker's list of the container's processes as standard output: JSON
-    with `Titles` and `Processes`. Since wire_minor 20.
+    with `Titles` and `Processes`.
     """
     @_builtins.property
     def target(self) -> Global___TaskTarget:
@@ -556,12 +552,10 @@ class CopyOptions(_message.Message):
     """Pack what a symbolic link points at, not the link."""
     is_exact: _builtins.bool
     """Read the whole volume from the node's file system, as an archive with all metadata and a
-    checksum. Where that is impossible, and before wire minor 8, the engine's archive is sent.
+    checksum. Where that is impossible, the engine's archive is sent.
     """
     is_manifest: _builtins.bool
-    """Read the manifest of the whole volume in place of an archive: a line for each file. Ignored
-    before wire minor 8; the first line tells which of both is sent.
-    """
+    """Read the manifest of the whole volume in place of an archive: a line for each file."""
     @_builtins.property
     def target(self) -> Global___TaskTarget:
         """The container."""
@@ -612,11 +606,11 @@ class VolumeTarget(_message.Message):
     project: _builtins.str
     """Name of the project that it belongs to; empty: dray has not made it. Another one is refused."""
     is_emptied: _builtins.bool
-    """The archive replaces all that it has, once it is unpacked and verified; nodes before wire minor
-    8 empty the volume first. Refused while a container mounts it.
+    """The archive replaces all that it has, once it is unpacked and verified. Refused while a
+    container mounts it.
     """
     is_new: _builtins.bool
-    """With `is_emptied`: refused if the volume exists. Since wire minor 8."""
+    """With `is_emptied`: refused if the volume exists."""
     is_adopted: _builtins.bool
     """A volume that is created from `made` is the copy of an adopted one; set by the scheduler."""
     is_external: _builtins.bool
@@ -694,10 +688,10 @@ class ImageIdentity(_message.Message):
     """The engine's id of it, "sha256:…"."""
     @_builtins.property
     def layers(self) -> Global___ImageLayers:
-        """Only for a reference whose tag ends in "dray-" and 12 hexadecimal digits. Absent: the archive is
-        complete, and names the image. With it, a node that lacks the image responds to an empty archive
-        with NOT_FOUND, whose context has "held_layers": how many of the lowest layers the archive may
-        omit. Older nodes and leaders send no such context.
+        """Only for a reference whose tag ends in "dray-" and 12 hexadecimal digits. Absent: the archive
+        is complete, and names the image. With it, a node that lacks the image responds to an empty
+        archive with NOT_FOUND, whose context has "held_layers": how many of the lowest layers the
+        archive may omit.
         """
 
     def __init__(
@@ -779,15 +773,13 @@ class ImageLookup(_message.Message):
     """Return `ImageInfo.config` too."""
     with_platform_check: _builtins.bool
     """Set `ImageInfo.problem` if the node has the image, but can neither run nor emulate its
-    platform. An older node does not check that.
+    platform.
     """
     with_layers: _builtins.bool
     """Return `ImageInfo.layers` and `ImageInfo.size_bytes` too."""
     @_builtins.property
     def held_chains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """For a copy between nodes: the OCI chain ids of layers that the archive may omit, at most 512.
-        An older node sends all layers.
-        """
+        """For a copy between nodes: the OCI chain ids of layers that the archive may omit, at most 512."""
 
     def __init__(
         self,
@@ -864,15 +856,11 @@ class ImageInfo(_message.Message):
 
     @_builtins.property
     def config(self) -> Global___ImageConfig:
-        """The image's configuration. Absent: it was not asked for, the node lacks the image, or the node
-        is older.
-        """
+        """The image's configuration. Absent: it was not asked for, or the node lacks the image."""
 
     @_builtins.property
     def layers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The digests of the image's layers, as in `ImageLayers.digests`; none: they were not asked for,
-        or the node is older.
-        """
+        """The digests of the image's layers, as in `ImageLayers.digests`; none: they were not asked for."""
 
     def __init__(
         self,

@@ -162,11 +162,11 @@ class Takeover(_message.Message):
     closing_reason: _builtins.str
     """Why the takeover can no longer be undone; empty: it can."""
     has_compose_names: _builtins.bool
-    """The project's containers get Compose's names. From `wire_minor` 20 on, like the next field."""
+    """The project's containers get Compose's names."""
     has_plugin: _builtins.bool
     """On its node, `docker compose` runs `dray compose` for the project."""
     directory: _builtins.str
-    """The project's directory under Compose; empty: unknown. From `wire_minor` 20 on."""
+    """The project's directory under Compose; empty: unknown."""
     @_builtins.property
     def containers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ComposeContainer]:
         """Compose's containers as they were before, without their `setup`; at most 500."""
@@ -335,9 +335,7 @@ class ComposeSetup(_message.Message):
     content_digest: _builtins.str
     """The digest by which `dray up` would name that image after a build."""
     hostname: _builtins.str
-    """The container's host name; empty: it has that of its host or of another container. From
-    `wire_minor` 18 on, like the fields below.
-    """
+    """The container's host name; empty: it has that of its host or of another container."""
     is_image_lost: _builtins.bool
     """The engine no longer has its image. The fields above describe the image that has that name now;
     `image_id` is empty if there is none.
@@ -378,7 +376,7 @@ class ComposeSetup(_message.Message):
 
     @_builtins.property
     def changed_files(self) -> _types_pb2.ChangedFiles:
-        """What the container has changed outside its mounts. Absent: the node is of an older release."""
+        """What the container has changed outside its mounts."""
 
     def __init__(
         self,
@@ -633,7 +631,7 @@ class ComposeReport(_message.Message):
 
     @_builtins.property
     def plugin(self) -> Global___PluginReport:
-        """For INSPECT, in the last part; a node before `wire_minor` 20 sends none."""
+        """For INSPECT, in the last part."""
 
     def __init__(
         self,

@@ -221,7 +221,7 @@ class ResponseHeader(_message.Message):
 
     @_builtins.property
     def scheduler_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Addresses of the running schedulers, "10.0.0.1:7400"; at most 16. Empty before `wire_minor` 8."""
+        """Addresses of the running schedulers, "10.0.0.1:7400"; at most 16."""
 
     @_builtins.property
     def public_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -279,19 +279,17 @@ class WriteOptions(_message.Message):
     """Check and plan, change nothing."""
     stop_grace_s: _builtins.float
     """For the containers of the services that this write stops, removes or replaces: seconds between
-    the stop signal and SIGKILL, at most a day. From `wire_minor` 15 on. Absent: their own.
+    the stop signal and SIGKILL, at most a day. Absent: their own.
     """
     with_risks: _builtins.bool
     """The dry run of an apply also warns of what the loss of a node would take down afterwards."""
     summarizes_risks: _builtins.bool
-    """With `with_risks`: one warning names the services whose outage loses no data. An older
-    scheduler lists each risk.
-    """
+    """With `with_risks`: one warning names the services whose outage loses no data."""
     @_builtins.property
     def running_images(self) -> _containers.RepeatedCompositeFieldContainer[Global___RunningImage]:
         """Images that tasks still run, although their tag names another one now. If an apply, a restart
         or a revert replaces these tasks, their revisions name that image from then on, so that a
-        rollback returns to it. An older scheduler ignores it.
+        rollback returns to it.
         """
 
     def __init__(
