@@ -64,10 +64,7 @@ class FaultKind(enum.Enum):
 
 
 UNPUBLISHED: Final = " is not published here: "
-"""Separates the service ("shop/web") from the reason in a fault about an unpublished port.
-
-Schedulers search for it, and warn the user who deploys the service.
-"""
+"""Separates the service ("shop/web") from the reason in a fault about an unpublished port."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 
 from dray.clock import SystemClock
 from dray.cluster.directories import make_directory_volume_name
-from dray.convert import WIRE_MINOR
 from dray.model import ProjectParts
 from dray.node.features.directories.feature import declare_directories
 from dray.node.runtime.core.volumes import build_volume_request, plan_volumes
@@ -26,7 +25,6 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.interface import Put
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, with_nodes
-from tests.contract.client.running_tasks import set_wire_minor
 from tests.support.builders import node_id
 from tests.support.fakes.engine import FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
@@ -67,7 +65,6 @@ class Rig:
         self.made, self.root, self.nodes = made, root, {}
         self.log = made.first.environment.log
         for number in (1, 2):
-            set_wire_minor(made, number, WIRE_MINOR)
             engine = FakeEngine(SystemClock().unix_s)
             runtime = FakeRuntime(engine)
             self.nodes[node_id(number)] = SimpleNamespace(

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from dray.client import Client
-from dray.convert import WIRE_MINOR
 from dray.model import Health
 from dray.views import TaskTarget
 from tests.contract.client.rig import Cluster, FakeRelays, project_of, running, with_nodes
-from tests.support.builders import a_key, a_service, a_slot, a_task, node_id
+from tests.support.builders import a_key, a_service, a_slot, a_task
 
 WEB = TaskTarget(project="shop", service="web")
 
@@ -20,17 +17,8 @@ async def two_running(made: Cluster, client: Client) -> FakeRelays:
     await client.apply_project(project_of(a_service("web", replicas=2)))
     await made.assign({1: [a_task(1, a_slot(1))], 2: [a_task(2, a_slot(2))]})
     made.report(running(a_task(1)), running(a_task(2)))
-    for number in (1, 2):
-        set_wire_minor(made, number, WIRE_MINOR)
     made.lead()
     return made.first.relays
-
-
-def set_wire_minor(made: Cluster, number: int, wire_minor: int) -> None:
-    """Let a node run some release."""
-    node = made.observed.nodes[node_id(number)]
-    node = replace(node, info=replace(node.info, wire_minor=wire_minor))
-    made.observed = replace(made.observed, nodes={**made.observed.nodes, node_id(number): node})
 
 
 async def wait_for_revision(made, revision):

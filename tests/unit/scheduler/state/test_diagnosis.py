@@ -327,10 +327,11 @@ def test_a_taken_port_is_named_although_the_container_runs():
     ports = ServicePorts(a_key(), digest_ports(spec.ports), ())
     refused = replace(ports, refusals=(PortRefusal("8081/tcp", "it is in use"),))
     fault = Fault(FaultKind.NETWORK_BROKEN, 0.0, f"shop/web{UNPUBLISHED}it is in use")
+    fault = replace(fault, unpublished=("shop/web",), is_only_unpublished=True)
     refusing = replace(READY, service_ports={a_key(): refused}, faults=(fault,))
     assert show_status(build_state(node=refusing, spec=spec))[1] == "node n1 cannot publish a port"
     busy = replace(refusing, busy_ports=("8081/tcp",))
-    broken = replace(busy, faults=(replace(fault, message=f"no route; {fault.message}"),))
+    broken = replace(busy, faults=(replace(fault, is_only_unpublished=False),))
     problems = run_diagnosis(build_state(node=broken, spec=spec)).problems
     headlines = [problem.headline for problem in problems]
     assert headlines == ["shop/web cannot publish its port", "node n1 has a fault"]

@@ -236,8 +236,9 @@ def test_a_database_without_a_backup_stands_beside_the_verdict(target):
     ("found_ago_s", "words"), [(800, "will lose its"), (1_000, "has lost its")]
 )
 def test_a_database_in_a_container_that_is_younger_than_its_problem_was_lost(found_ago_s, words):
-    """The container started 900 s ago."""
-    layer = TaskLayer(task_id(2), databases=(LayerDatabase(path="/app/a.db", engine="SQLite"),))
+    """The container was created 900 s ago."""
+    database = LayerDatabase(path="/app/a.db", engine="SQLite")
+    layer = TaskLayer(task_id(2), databases=(database,), created_unix_s=NOW_S - 900)
     state = build_shop(layers={task_id(2): layer})
     symptoms = list_symptoms(FEATURES, state, ())
     log = ProblemTracker().advance(ProblemLog(), symptoms, 0.0, NOW_S - found_ago_s)
