@@ -67,6 +67,14 @@ def test_repair_adds_jumps_to_docker_user_if_dockers_own_jump_is_missing() -> No
     assert repair([], [f"-A DOCKER-USER {DROP}"]) == [*CLUSTER, *jumps, *INBOUND, EGRESS]
 
 
+def test_only_the_rules_that_an_earlier_release_wrote_to_docker_user_are_removed() -> None:
+    """They accept before the administrator's rules can drop."""
+    forward_rules = [f"-A FORWARD {rule}" for rule in repair([USER, DOCKER])]
+    user_rules = [f"-A DOCKER-USER {rule}" for rule in (INBOUND[0], DROP)]
+    steps = plan_forward_rules(forward_rules, user_rules)
+    assert [step.command for step in steps] == [f"-D DOCKER-USER {INBOUND[0]}"]
+
+
 def test_the_ipv6_egress_rule_is_moved_after_the_docker_user_jump() -> None:
     """Earlier releases accepted it at the top."""
     chain = repair([EGRESS, INBOUND[0], USER, DOCKER], is_ipv6=True)
