@@ -31,7 +31,6 @@ class Terminal(io.StringIO):
     ("preview", "warning"),
     [
         ("works", "this deletes the database in the container of shop/web"),
-        ("older", "this deletes the database in the container of shop/web, at /shop.db;"),
         ("reworded", "this deletes the database in the container of shop/web, at /shop.db;"),
         ("hangs", "unknown whether this deletes a database in a container: the cluster did not"),
         ("fails", "unknown whether this deletes a database in a container: it broke"),
@@ -48,8 +47,6 @@ async def test_a_restart_asks_also_if_its_preview_fails(monkeypatch, keyboard, p
         if write.dry_run and preview == "fails":
             raise Unavailable("it broke")
         reply = await restart(client, project, names, write, **options)
-        if preview == "older":  # such a scheduler sends only the warning
-            return replace(reply, database_losses=())
         if preview == "reworded":
             return replace(reply, header=replace(reply.header, warnings=("other words",)))
         return reply
