@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.local_mount_project import (
+from tests.compatibility.mixed_cluster import PREVIOUS, list_running, run_commit
+from tests.upstream.upgrades.local_mount_project import (
     MOUNTS,
     list_files,
     write_compose_file,
     write_sources,
 )
-from tests.compatibility.mixed_cluster import PREVIOUS, list_running, run_commit
 
 
 @pytest.mark.timeout(400)

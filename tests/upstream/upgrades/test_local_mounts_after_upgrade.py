@@ -14,16 +14,16 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.interface import Put
-from tests.compatibility.local_mount_project import (
+from tests.compatibility.mixed_cluster import EARLIER, FIRST, PREVIOUS, unpack
+from tests.contract.client.commands import run_command
+from tests.contract.client.directory_nodes import two_nodes
+from tests.support.builders import node_id
+from tests.upstream.upgrades.local_mount_project import (
     MOUNTS,
     list_files,
     write_compose_file,
     write_sources,
 )
-from tests.compatibility.mixed_cluster import EARLIER, FIRST, PREVIOUS, unpack
-from tests.contract.client.commands import run_command
-from tests.contract.client.directory_nodes import two_nodes
-from tests.support.builders import node_id
 
 WITHOUT_DIRECTORIES = ("6a298c4b", "8a848b55", "8eed1854")
 # From another computer, those releases refused all other kinds.
