@@ -90,8 +90,8 @@ class MixedCluster(Cluster):
         self.stop_daemons(*hosts)
         self.programs = programs
         for daemons, start in (
-            (self.schedulers, self.start_scheduler),
             (self.nodes, self.start_node),
+            (self.schedulers, self.start_scheduler),
         ):
             for host in hosts:
                 if host.index in daemons:
@@ -99,7 +99,7 @@ class MixedCluster(Cluster):
         self.wait_ready(len(self.nodes))
 
     def upgrade_stopped(self) -> None:
-        """Stop every daemon, and then start today's."""
+        """Stop every daemon, and then start today's, in the order of the manual."""
         self.switch({}, *self.lab.hosts)
 
 

@@ -28,7 +28,7 @@ def test_everything_that_the_previous_manual_shows_still_exists() -> None:
     """Commands, flags, settings, import paths, calls, and the fields of their types."""
     recorded = json.loads(MANUAL.read_text())
     missing = set(public_api_surface.missing(recorded, public_api_surface.describe()))
-    assert missing - DELIBERATE_BREAKS == set()
+    assert missing == DELIBERATE_BREAKS
 
 
 @pytest.mark.parametrize(

@@ -131,9 +131,11 @@ def test_a_pre_bundle_cluster_takes_the_stopped_upgrade(world, bundle):
     for number in range(1, LOADED + 1):
         world.on(number, "systemctl stop dray-node")
     for number in range(1, LOADED + 1):
-        install_by_hand(world, number, bundle, "--activate --force")
+        install_by_hand(world, number, bundle, "--activate")
     for number in range(1, LOADED + 1):
-        world.on(number, "systemctl start dray-node" + " dray-scheduler" * (number <= MANAGERS))
+        world.on(number, "systemctl start dray-node")
+    for number in range(1, MANAGERS + 1):
+        world.on(number, "systemctl start dray-scheduler")
     wait_for(
         lambda: len(world.read_versions()) == LOADED,
         "all nodes are connected",
