@@ -43,7 +43,7 @@ class ClusterRecord:
         node_prefix_length: Prefix length of a node's subnet.
         vip_range_cidr: Range of the services' virtual IPs.
         range6_cidr: IPv6 range; empty: IPv6 is off.
-        min_version: Oldest version of dray that may connect.
+        min_version: Always empty: each release works with the one before it.
         limits: Limits.
         created_unix_s: When the cluster was created.
         failover_delay_s: How long a node must be down before its tasks are replaced, unless their

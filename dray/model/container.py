@@ -143,11 +143,6 @@ class Mount:
     files_digest: str = ""
     server_directory: ServerDirectory | None = None
 
-    @property
-    def is_shipped(self) -> bool:
-        """Whether the mount has a local directory's files; no key of a named volume has a slash."""
-        return bool(self.files_digest) or (self.kind is MountKind.VOLUME and "/" in self.source)
-
 
 @dataclass(frozen=True, slots=True)
 class FileMount:

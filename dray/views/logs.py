@@ -77,7 +77,7 @@ class LogQuery:
 
     @property
     def has_filter(self) -> bool:
-        """Whether it has a filter that older schedulers and nodes would ignore."""
+        """Whether the query selects lines by their container, revision or text."""
         return self.previous or self.revision is not None or bool(self.grep)
 
 

@@ -1570,7 +1570,11 @@ class IngressRoute(_message.Message):
 
     @_builtins.property
     def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Addresses and networks (CIDR) of the clients that may pass, at most 64; empty: all."""
+        """Addresses and networks (CIDR) of the clients that may pass, at most 64; empty: all. With this
+        or `forward_auth`, dray sends and stores `users` with an account ":" and with colons before each
+        name, so that the route stays closed if a client drops both fields. A client that removes both
+        on purpose must undo that.
+        """
 
     @_builtins.property
     def forward_auth(self) -> Global___ForwardAuth:

@@ -2284,7 +2284,7 @@ class ClusterRecord(_message.Message):
     range6_cidr: _builtins.str
     """IPv6 range; empty: IPv6 is off."""
     min_version: _builtins.str
-    """Oldest version of dray that may connect; empty: any."""
+    """Always empty: each release works with the one before it."""
     created_unix_s: _builtins.float
     """When the cluster was made."""
     failover_delay_s: _builtins.float

@@ -8,6 +8,8 @@ from __future__ import annotations
 import importlib
 from typing import TYPE_CHECKING
 
+__all__ = ["NDArray", "np", "preload_numpy"]  # mypy takes imported names for private
+
 
 class _LazyNumpy:
     """A proxy for numpy that caches each attribute on first use."""
