@@ -34,7 +34,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--activate",
         action="store_true",
         help="restart a node's daemons with it, and go back unless they become ready; containers "
-        "and etcd keep running",
+        "and etcd keep running, and stopped daemons stay stopped",
     )
     parser.add_argument(
         "--force", action="store_true", help="with --activate: neither test it nor go back"

@@ -257,19 +257,14 @@ class RepositoryDirectory:
 
 @dataclass(frozen=True, slots=True)
 class TunnelData:
-    """Bytes between restic and the node that serves its repository.
+    """Announces a connection of restic to the node that serves its repository.
 
     Attributes:
-        connection: Number of the connection, from 1. restic's side opens it by using a new one.
-        data: The bytes, at most 64 KiB.
-        is_end: The sender has closed the connection.
-        waiting_name: The connection's only message: it waits under this name for a relay of its
-            own.
+        connection: Number of the connection, from 1.
+        waiting_name: The connection waits under this name for a relay of its own.
     """
 
     connection: int
-    data: bytes = b""
-    is_end: bool = False
     waiting_name: str = ""
 
 

@@ -146,7 +146,7 @@ class LocateDirectoriesResponse:
         locations: One for each claim. Its `node` has the volume, or else data at the path; empty:
             none has.
         is_tenant: The caller is a tenant, for whom no path on a node is used.
-        older_nodes: Nodes with a release that knows no local directories.
+        older_nodes: Always empty: every node knows local directories.
         server_directories: One for each of the request's `server_directories`, with a `mirror` or a
             `problem`.
         has_mirrors: All nodes can mirror a server's directory.

@@ -113,7 +113,7 @@ class NodeUpgradeState(enum.Enum):
     ABSENT = 1
     """The node is not connected."""
     TOO_OLD = 2
-    """The node's daemon cannot upgrade itself."""
+    """Not used: such a node is refused, and counts as absent."""
     PENDING = 3
     """The node runs another release, and has not begun."""
     WORKING = 4

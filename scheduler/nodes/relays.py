@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import grpc
 
-from dray.api.v1 import backup_pb2, node_pb2, replication_pb2, stream_pb2
+from dray.api.v1 import node_pb2, replication_pb2, stream_pb2
 from dray.clock import Clock
 from dray.cluster.backup_jobs import BackupReport, TunnelData
 from dray.cluster.node_messages import PullProgress, TaskLayer
@@ -132,9 +132,6 @@ class NodeRelay:
         """Send something to the node; see `api.core.interfaces.Relay`."""
         if isinstance(message, bytes):
             await self._write(node_pb2.RelayResponse(archive=message))
-        elif isinstance(message, TunnelData):
-            tunnel = to_proto(message, backup_pb2.TunnelData)
-            await self._write(node_pb2.RelayResponse(tunnel=tunnel))
         elif isinstance(message, ReplicaCommand):
             command = to_proto(message, replication_pb2.ReplicaCommand)
             await self._write(node_pb2.RelayResponse(replica=command))

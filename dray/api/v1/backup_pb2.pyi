@@ -1011,35 +1011,27 @@ Global___RepositoryDirectory: _TypeAlias = RepositoryDirectory  # noqa: Y015
 
 @_typing.final
 class TunnelData(_message.Message):
-    """Bytes between restic and the node that serves its repository.
+    """Announces a connection of restic to the node that serves its repository.
     python: required=connection
     """
 
     DESCRIPTOR: _descriptor.Descriptor
 
     CONNECTION_FIELD_NUMBER: _builtins.int
-    DATA_FIELD_NUMBER: _builtins.int
-    IS_END_FIELD_NUMBER: _builtins.int
     WAITING_NAME_FIELD_NUMBER: _builtins.int
     connection: _builtins.int
-    """Number of the connection, from 1. restic's side opens it by using a new one."""
-    data: _builtins.bytes
-    """The bytes, at most 64 KiB."""
-    is_end: _builtins.bool
-    """The sender has closed the connection."""
+    """Number of the connection, from 1."""
     waiting_name: _builtins.str
-    """The connection's only message: it waits under this name for a relay of its own."""
+    """The connection waits under this name for a relay of its own."""
     def __init__(
         self,
         *,
         connection: _builtins.int = ...,
-        data: _builtins.bytes = ...,
-        is_end: _builtins.bool = ...,
         waiting_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "data", b"data", "is_end", b"is_end", "waiting_name", b"waiting_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "waiting_name", b"waiting_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -526,7 +526,7 @@ class _NodeUpgradeStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Node
     NODE_UPGRADE_STATE_ABSENT: _NodeUpgradeState.ValueType  # 1
     """The node is not connected."""
     NODE_UPGRADE_STATE_TOO_OLD: _NodeUpgradeState.ValueType  # 2
-    """The node's daemon cannot upgrade itself."""
+    """Not used: such a node is refused, and counts as absent."""
     NODE_UPGRADE_STATE_PENDING: _NodeUpgradeState.ValueType  # 3
     """The node runs another release, and has not begun."""
     NODE_UPGRADE_STATE_WORKING: _NodeUpgradeState.ValueType  # 4
@@ -546,7 +546,7 @@ NODE_UPGRADE_STATE_UNSPECIFIED: NodeUpgradeState.ValueType  # 0
 NODE_UPGRADE_STATE_ABSENT: NodeUpgradeState.ValueType  # 1
 """The node is not connected."""
 NODE_UPGRADE_STATE_TOO_OLD: NodeUpgradeState.ValueType  # 2
-"""The node's daemon cannot upgrade itself."""
+"""Not used: such a node is refused, and counts as absent."""
 NODE_UPGRADE_STATE_PENDING: NodeUpgradeState.ValueType  # 3
 """The node runs another release, and has not begun."""
 NODE_UPGRADE_STATE_WORKING: NodeUpgradeState.ValueType  # 4
@@ -8124,7 +8124,7 @@ class LocateDirectoriesResponse(_message.Message):
 
     @_builtins.property
     def older_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Nodes with a release that knows no local directories."""
+        """Always empty: every node knows local directories."""
 
     @_builtins.property
     def server_directories(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryReport]:

@@ -2533,7 +2533,7 @@ class CopyImageRequest(_message.Message):
     task_id: _builtins.bytes
     """A task of its assignment."""
     accepts_relay: _builtins.bool
-    """The leader may deliver it with `OpenRelay.task_image`, and then responds without pieces."""
+    """Always true: the leader delivers the image with `OpenRelay.task_image`."""
     @_builtins.property
     def held_chains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The chain ids of layers that the archive may omit, as in `ImageLookup.held_chains`."""
@@ -2557,23 +2557,18 @@ Global___CopyImageRequest: _TypeAlias = CopyImageRequest  # noqa: Y015
 
 @_typing.final
 class CopyImageResponse(_message.Message):
-    """A piece of the image; the stream's end with OK means that it is complete.
+    """Never sent: the stream's end with OK means that the image has arrived.
     python: skip
     """
 
     DESCRIPTOR: _descriptor.Descriptor
 
-    ARCHIVE_FIELD_NUMBER: _builtins.int
-    archive: _builtins.bytes
-    """A piece of an archive of `docker save` that has no tags, at most 64 KiB."""
     def __init__(
         self,
-        *,
-        archive: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3171,7 +3166,7 @@ class RelayRequest(_message.Message):
 
     @_builtins.property
     def tunnel(self) -> _backup_pb2.TunnelData:
-        """What restic sends to a repository on another node."""
+        """A connection of restic to a repository on another node."""
 
     @_builtins.property
     def replica(self) -> _replication_pb2.ReplicaReport:
@@ -3340,7 +3335,6 @@ class RelayResponse(_message.Message):
     EXEC_INPUT_FIELD_NUMBER: _builtins.int
     ARCHIVE_FIELD_NUMBER: _builtins.int
     ARCHIVE_END_FIELD_NUMBER: _builtins.int
-    TUNNEL_FIELD_NUMBER: _builtins.int
     REPLICA_FIELD_NUMBER: _builtins.int
     ROUTE_FIELD_NUMBER: _builtins.int
     archive: _builtins.bytes
@@ -3352,10 +3346,6 @@ class RelayResponse(_message.Message):
     @_builtins.property
     def exec_input(self) -> _stream_pb2.ExecInput:
         """Input of a command."""
-
-    @_builtins.property
-    def tunnel(self) -> _backup_pb2.TunnelData:
-        """What a repository on another node sends to restic."""
 
     @_builtins.property
     def replica(self) -> _replication_pb2.ReplicaCommand:
@@ -3371,15 +3361,14 @@ class RelayResponse(_message.Message):
         exec_input: _stream_pb2.ExecInput | None = ...,
         archive: _builtins.bytes = ...,
         archive_end: _builtins.bool = ...,
-        tunnel: _backup_pb2.TunnelData | None = ...,
         replica: _replication_pb2.ReplicaCommand | None = ...,
         route: _replication_pb2.TransferRoute | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message", "replica", b"replica", "route", b"route", "tunnel", b"tunnel"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message", "replica", b"replica", "route", b"route"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message", "replica", b"replica", "route", b"route", "tunnel", b"tunnel"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message", "replica", b"replica", "route", b"route"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["exec_input", "archive", "archive_end", "tunnel", "replica", "route"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["exec_input", "archive", "archive_end", "replica", "route"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 

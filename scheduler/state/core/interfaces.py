@@ -144,7 +144,7 @@ class Leadership(Protocol):
 
 # --- relays ---
 
-RelayInput: TypeAlias = ExecInput | TunnelData | ReplicaCommand | TransferRoute | bytes
+RelayInput: TypeAlias = ExecInput | ReplicaCommand | TransferRoute | bytes
 """What goes to the node: input of a command, or a piece of a tar archive or a connection."""
 
 RelayOutput: TypeAlias = (
