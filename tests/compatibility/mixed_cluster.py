@@ -63,12 +63,13 @@ class MixedCluster(Cluster):
         self, *arguments: str, on: Host | None = None, limit_s: float = LIMIT_S
     ) -> tuple[int, str, str]:
         """Run the command of the release that is set."""
-        environment = {"DRAY_HOST": self.all_api, "DRAY_INSECURE": "1"}
+        if not self.programs:  # today's command is preloaded, and so starts faster
+            return super().try_dray(*arguments, on=on, limit_s=limit_s)
         done = (on or self.lab.host(1)).exec(
             [*self.program(), *arguments],
             check=False,
             timeout_s=limit_s,
-            environment={**environment, **self.programs},
+            environment={**self.access, **self.programs},
         )
         return done.returncode, done.stdout, done.stderr
 

@@ -2,7 +2,7 @@
 
     python -m tests.compatibility.record_release DIRECTORY
 
-Run it as root at the commit of the release. The directory is `tests/compatibility/format_N_COMMIT`,
+Run it as root at the commit of the release. The directory is `format_N_COMMIT` beside this file,
 and its files are never changed afterwards.
 """
 
