@@ -76,7 +76,7 @@ async def prepare_mirror(
     if target == server:
         return
     name = name_mirror(directory)
-    holders = rank_holders(name, list_ready_nodes(environment, with_mirrors=True))
+    holders = rank_holders(name, list_ready_nodes(environment))
     holders.sort(key=lambda node_id: (node_id != target, node_id != server))
     for node_id in holders[:_SOURCES_MAX]:
         state = MirrorState()
