@@ -14,7 +14,7 @@ from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.volumes.pool import host_records
 from dray.node.volumes.pool.host_records import HostPathRecord
 from dray.node.volumes.pool.runtime import DIRECTORIES_DIRECTORY, PoolRuntime
-from dray.views import StorageAnswer
+from dray.views import StorageAnswer, StoredVolume
 
 
 @pytest.fixture
@@ -53,3 +53,14 @@ async def test_removing_the_volume_leaves_its_current_data_in_the_directory(runt
     assert await runtime.remove_volume("db") is None
     assert not await runtime.volume_exists("db")
     assert await asyncio.to_thread((tmp_path / "pgdata/table").read_text) == "current"
+
+
+async def test_a_volume_that_is_in_use_is_neither_copied_back_nor_removed(runtime, tmp_path):
+    """The copy would miss the container's later writes."""
+    used = StoredVolume("db", "local", "shop", "./pgdata", users=("shop-db-1",))
+    DockerRuntime.list_storage.return_value = StorageAnswer(volumes=(used,))
+    refused = await runtime.remove_volume("db")
+    assert refused.retryable
+    assert "shop-db-1" in refused.message
+    assert await runtime.volume_exists("db")
+    assert not await asyncio.to_thread((tmp_path / "pgdata/table").exists)
