@@ -170,6 +170,7 @@ def main(results: Path) -> int:
         run.judge_all()
         return 0
     options = ["-qq", "--assert=plain", "--hypothesis-profile=fast", "--hypothesis-seed=0"]
+    options.append("--timeout=0")  # it would count the time in which a test waits for a CPU
     return pytest.main([*options, *files], plugins=[run])
 
 
