@@ -1,7 +1,7 @@
-"""Nobody notices that certificates are renewed, or that their authority is replaced.
+"""Replacing the CA and renewing certificates interrupts no request and no stream.
 
-Each machine renews its certificate once before the authority is replaced, or as often as the
-variable DRAY_TEST_RENEWALS says: with 7, three machines renew more than 20 times in 5 minutes.
+After the CA is replaced, each node renews its certificate once because of its age, or as often as
+the variable DRAY_TEST_RENEWALS says: with 7, three nodes renew more than 20 times in 5 minutes.
 """
 
 from __future__ import annotations
@@ -9,12 +9,14 @@ from __future__ import annotations
 import os
 import re
 import sys
+import time
 from collections import defaultdict
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
+from dray.host.layout import HostLayout
 from tests.e2e.cluster import API_PORT, DRAY
 from tests.e2e.hosts import TOKEN, Machines, machines
 from tests.lab import Host, Lab
@@ -24,6 +26,7 @@ from tests.lab.wait import wait_for
 LIFE_S: Final = 60.0  # of a certificate; the shortest that a scheduler takes
 RENEWALS: Final = int(os.environ.get("DRAY_TEST_RENEWALS", "1"))
 LOOK_EVERY_S: Final = 3.0
+NODE_FILES: Final = HostLayout().node_tls_files
 # The client writes a line for each request: its number, and who has answered.
 COMPOSE: Final = """
 name: shop
@@ -82,31 +85,31 @@ class Stream:
 
 
 class Renewals:
-    """Counts how often machines and schedulers have got another certificate."""
+    """Counts the certificates that nodes and schedulers get from the new CA alone."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
-        self._shown: defaultdict[str, set[str]] = defaultdict(set)
+        self._certificates: defaultdict[str, set[str]] = defaultdict(set)
 
-    def look(self) -> dict[str, int]:
-        """Return the number of renewals by name."""
+    def count(self) -> dict[str, int]:
+        """Return the number of renewals by name, without those that the new CA has caused."""
         addresses = [host.address for host in self._lab.hosts]
         asked = [sys.executable, "-c", SHOWN, str(API_PORT), *addresses]
         shown = self._lab.switch_exec(asked).stdout.split()
-        counts = {}
         for host, certificate in zip(self._lab.hosts, shown, strict=True):
-            self._shown[host.name].add(certificate)
-            log = host.outside_path("/var/lib/dray/log/node.log").read_text(errors="replace")
-            counts[f"{host.name}, node"] = log.count("certificate renewed")
-            counts[f"{host.name}, scheduler"] = len(self._shown[host.name]) - 1
-        return counts
+            self._certificates[f"{host.name}, scheduler"].add(certificate)
+            seen = self._certificates[f"{host.name}, node"]
+            if host.outside_path(NODE_FILES.ca).read_text().count("BEGIN CERTIFICATE") == 1:
+                seen.add(host.outside_path(NODE_FILES.key).read_text())  # it holds the certificate
+        return {name: len(seen) - 1 for name, seen in self._certificates.items()}
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600 + RENEWALS * LIFE_S)
 def test_certificate_renewals_interrupt_no_requests_or_streams(
     lab_factory: LabFactory, tmp_path: Path
 ) -> None:
-    """Requests go on, logs and a command stay open; first with one authority, then with another."""
+    """Logs and a command also outlast the certificates with which they were opened."""
     lab = lab_factory(3)
     first = lab.hosts[0]
     with machines(lab, DRAY_SCHEDULER_CERTIFICATE_LIFE_S=f"{LIFE_S:g}") as made:
@@ -119,27 +122,18 @@ def test_certificate_renewals_interrupt_no_requests_or_streams(
         ]
         renewals = Renewals(lab)
 
-        def have_renewed(wanted: dict[str, int]) -> bool:
-            made.dray(person, "node", "ls")  # a person's certificate is renewed by using it
-            counts = renewals.look()
+        def have_renewed(expiry_s: float) -> bool:
+            made.json(person, "node", "ls")  # a user's certificate is renewed by using it
+            counts = renewals.count()
             print(counts, [stream.check() for stream in streams])
-            return all(counts[name] >= count for name, count in wanted.items())
-
-        def wait_renewed(times: int) -> None:
-            wanted = {name: count + times for name, count in renewals.look().items()}
-            wait_for(
-                lambda: have_renewed(wanted),
-                f"all have renewed {times} times",
-                deadline_s=(times + 1) * LIFE_S,
-                poll_s=LOOK_EVERY_S,
-            )
+            return min(counts.values()) >= RENEWALS and time.monotonic() > expiry_s
 
         def authority() -> Any:
             return made.json(person, "cluster", "ca", "show")
 
         try:
-            wait_renewed(RENEWALS)
-
+            wait_for(lambda: all(stream.check() for stream in streams), "the streams are open")
+            expiry_s = time.monotonic() + LIFE_S  # of every certificate that is in use by now
             made.dray(person, "cluster", "ca", "replace")
             wait_for(
                 lambda: authority()["authorities"][0]["signing"],
@@ -160,9 +154,18 @@ def test_certificate_renewals_interrupt_no_requests_or_streams(
                 deadline_s=LIFE_S,
                 poll_s=1.0,
             )
-            wait_renewed(1)
+            wait_for(
+                lambda: have_renewed(expiry_s),
+                f"all have renewed {RENEWALS} times",
+                deadline_s=(RENEWALS + 1) * LIFE_S,
+                poll_s=LOOK_EVERY_S,
+            )
             assert len(authority()["authorities"]) == 1
-            assert all(stream.check() for stream in streams)
+            lines = {stream: stream.check() for stream in streams}
+            wait_for(
+                lambda: all(stream.check() > count for stream, count in lines.items()),
+                "the streams go on",
+            )
         finally:
             for stream in streams:
                 stream.end()
