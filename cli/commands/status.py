@@ -138,7 +138,7 @@ async def _try_fetch_problems(client: Client, *, with_ended: bool) -> tuple[Prob
     """Return the problems; None: they are unknown, and the status is shown without them."""
     try:
         return await fetch_problems(client, with_ended=with_ended)
-    except Unavailable, DeadlineExceeded:
+    except Unavailable, DeadlineExceeded:  # the caller says that they are unknown
         return None
 
 

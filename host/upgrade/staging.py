@@ -136,10 +136,11 @@ async def _check_release_version(python: str, version: str) -> None:
 async def _check_cluster_version(layout: HostLayout) -> None:
     """Refuse a cluster that is too old for this release, which its own release cannot know.
 
-    The client makes the check. If no scheduler responds, the daemons do when they connect.
+    The client makes the check.
     """
     settings = await asyncio.to_thread(read_node_settings, layout)
     for address in settings.scheduler:
+        # If no scheduler responds, the daemons check each other when they connect.
         with contextlib.suppress(Unavailable, DeadlineExceeded, PermissionDenied):
             async with open_node_client(settings, address, _VERSION_CHECK_LIMITS) as client:
                 await client.get_cluster_info()

@@ -180,7 +180,7 @@ class NodeChecks:
         """Return whether a node's daemon and engine respond; an image look-up involves both."""
         try:
             await self._puller.find_image(node_id, list_start_lookups(record))
-        except DrayError:
+        except DrayError:  # whatever the cause, it cannot start a task now
             return False
         return True
 

@@ -228,7 +228,7 @@ class ImagePuller:
                 if image.image_id:
                     first = peer, replace(lookup, image_id=image.image_id)
                     return image, [first, *sources[index:]]
-            except DrayError:
+            except DrayError:  # the next node may have it
                 is_complete = False
         if not is_complete:
             raise Unavailable("a node that may have it does not respond")

@@ -77,11 +77,8 @@ async def stop_services(
         if not names:  # listed only now, when no schedule can start another one
             runs = await _list_scheduled_runs(client, project, stoppable)
         await _stop_runs(client, context, project, runs)
-        stopping = [
-            name
-            for name, spec in stoppable.items()
-            if spec.is_stopped and not services[name].is_converged
-        ]
+        earlier = (name for name, spec in stoppable.items() if spec.is_stopped)
+        stopping = [name for name in earlier if not services[name].is_converged]
         status = ExitCode.CONVERGED
         if view is not None:
             status = await report_changes_and_wait(

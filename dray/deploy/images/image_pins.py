@@ -393,7 +393,7 @@ class ImageLookupCollector:
                             idle_timeout.reschedule(loop.time() + timeout_s)
                             if 0 <= info.index < len(batch):
                                 found[batch[info.index]] = info
-        except TimeoutError, DrayError:
+        except TimeoutError, DrayError:  # the images that are missing from `found` stay unknown
             return
 
 

@@ -87,7 +87,7 @@ class TakeoverHandlers(Handlers):
                     reports = await send_command(
                         self._environment.relays, node.node_id, command, None
                     )
-            except DrayError, TimeoutError:
+            except DrayError, TimeoutError:  # the response names these nodes
                 unasked.append(node.name)
                 return []
             return [replace(p, node=node.name) for report in reports for p in report.projects]

@@ -164,6 +164,7 @@ async def test_a_ci_login_outlives_its_oidc_token_and_is_audited(issuer):
     assert [line.get("method", line["event"]) for line in lines] == [
         "deploy key login",
         "deploy key login refused",
+        "GetClusterInfo",
         "ApplyProject",
     ]
     assert token not in str(logged)

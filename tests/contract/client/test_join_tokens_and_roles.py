@@ -185,7 +185,7 @@ async def test_events_and_the_audit_log_name_the_user_who_made_a_write(authority
                 ("node removed", "root"),
             ]
     assert lines_of(logged, "dan") == [
-        *("ApplyProject", "ListRevisions", "ScaleServices", "ScaleServices")
+        *("ApplyProject", "GetClusterInfo", "ListRevisions", "ScaleServices", "ScaleServices")
     ]
     (line,) = [each for each in logged if each.get("method") == "SetUser"]
     assert (line["user"], line["account"]) == ("root", "dan")

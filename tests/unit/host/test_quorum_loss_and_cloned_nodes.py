@@ -24,7 +24,7 @@ from dray.node.agent.core.identity import NodeConfig
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.features.identity.clones import HostRecord, read_host_record, write_host_record
 from dray.node.session import channels
-from dray.views import EtcdStatus, GetStatusResponse, LeaderStatus
+from dray.views import Diagnosis, EtcdStatus, GetStatusResponse, LeaderStatus, Verdict
 from tests.support.builders import CLUSTER_ID, an_id, node_id
 
 ORIGINAL = "192.0.2.2"
@@ -41,7 +41,7 @@ def test_dray_status_fails_and_shows_no_leader_when_etcd_has_no_quorum(
     """The store still names the last leader, since no lease expires without quorum."""
     servers = tuple(EtcdStatus(f"192.0.2.{n}:{port}", n < healthy) for n in range(3))
     leader = LeaderStatus(an_id(1), Epoch(1, 2), HostPort(ORIGINAL, 7400))
-    reply = GetStatusResponse(leader=leader, etcd=servers)
+    reply = GetStatusResponse(leader=leader, etcd=servers, diagnosis=Diagnosis(Verdict.UNKNOWN))
     monkeypatch.setattr(connection, "call_cluster", lambda *_: reply)
     assert main(["status"], {}) == (ExitCode.REFUSED if words else ExitCode.CONVERGED)
     out = capsys.readouterr().out

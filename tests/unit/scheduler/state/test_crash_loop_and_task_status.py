@@ -13,7 +13,6 @@ from dray.cli.dashboard.core.list_pages import is_healthy, summarize_service_sta
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.status_and_explain import ExplainView
 from dray.cli.views.tasks import TasksView
-from dray.cluster.node_messages import REBOOTED_REASON
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.rollout.stability import CRASH_LOOP_TIMEOUT_S
 from dray.model import (
@@ -97,6 +96,7 @@ class Worker:
         self.node = NodeObservation(NodeCondition.READY, 0.0, an_info())
         self.task = TaskState(task_id(1), a_slot())
         self.now_s = 1_000_000.0
+        self.is_rebooted = False
         self.earlier: tuple[AttemptReport, ...] = ()
         self._start()
 
@@ -122,7 +122,8 @@ class Worker:
     def state(self) -> ClusterState:
         """Return what the leader answers from."""
         snapshot = a_snapshot([self.record], {1: [a_task(1)]})
-        reports = {task_id(1): build_attempt_report(self.task)}
+        report = replace(build_attempt_report(self.task), is_rebooted=self.is_rebooted)
+        reports = {task_id(1): report}
         observed = ObservedState({node_id(1): self.node}, reports)
         memory = LeaderState(observed, earlier_attempts={task_id(1): self.earlier})
         return ClusterState(snapshot, TaskIndex(snapshot), memory, self.now_s)
@@ -362,7 +363,7 @@ def test_a_task_of_a_rebooted_node_is_not_shown_as_running() -> None:
     """Its stored attempt is running until the engine has been asked, but no container is."""
     worker = Worker()
     assert "1 running" in format_slot_counts(worker.service().slots)
-    worker.task = replace(worker.task, health=Health.STARTING, reason=REBOOTED_REASON)
+    worker.is_rebooted = True
     assert "1 starting" in format_slot_counts(worker.service().slots)
 
 

@@ -247,8 +247,8 @@ def test_without_a_leader_the_verdict_is_unknown_or_the_lost_quorum():
 
 def test_status_reports_a_lost_quorum_that_the_leaders_last_poll_has_not_seen():
     """A large cluster's diagnosis comes from that poll."""
-    status = GetStatusResponse(etcd=(EtcdStatus("192.0.2.1:7404"),))
-    diagnosis = _complete_diagnosis(run_diagnosis(build_state()), status, ())
+    etcd, polled = (EtcdStatus("192.0.2.1:7404"),), run_diagnosis(build_state())
+    diagnosis = _complete_diagnosis(GetStatusResponse(etcd=etcd, diagnosis=polled))
     assert diagnosis.verdict is Verdict.FAILING
     assert "no quorum" in diagnosis.problems[0].headline
 
