@@ -21,6 +21,10 @@ from dray.names import RequestId, id_bytes
 LIST_ITEMS_MAX: Final = 1_000_000  # items of one list in memory; more: ask by project or node
 _LIST_ATTEMPTS_MAX: Final = 5  # attempts at a list whose revision gets compacted
 _PREFETCH_SEND_DELAY_S: Final = 0.001  # lets a request go out before decoding blocks the event loop
+# Their caller may make no other call, so asking for the version would be logged as a refusal.
+_LOGIN_REQUESTS: Final = frozenset(
+    {"JoinRequest", "ExchangeDeployKeyRequest", "StartWebLoginRequest", "CreateWebSessionRequest"}
+)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -71,6 +75,8 @@ class UnaryCalls(ClientCore):
         An older scheduler would ignore the options that it does not know, so a write waits for the
         check. A read needs no further call, unless its response does not name the version.
         """
+        if request.DESCRIPTOR.name in _LOGIN_REQUESTS:
+            return await self._send(request, is_write=is_write, extra_s=extra_s)
         if is_write:
             await self._fetch_version()
         message = await self._send(request, is_write=is_write, extra_s=extra_s)
