@@ -26,6 +26,7 @@ from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.interface import Committed, Delete, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import client_channel, server
+from dray.wire_versions import WIRE_MINOR
 from tests.support.builders import CLUSTER_ID, an_id, an_info
 from tests.support.fakes.store import MemoryData, MemoryStore
 
@@ -107,7 +108,9 @@ class Node:
     async def hello(self, **changes: Any) -> Any:
         """Say Hello; return the answer."""
         info = replace(an_info(self.number, life=self.life))
-        said = node_pb2.Hello(node=to_proto(info, state_pb2.NodeInfo), is_new=True)
+        said = node_pb2.Hello(
+            node=to_proto(info, state_pb2.NodeInfo), wire_minor=WIRE_MINOR, is_new=True
+        )
         for name, value in changes.items():
             getattr(said, name).CopyFrom(value)
         await self.send(hello=said)

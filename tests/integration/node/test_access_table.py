@@ -11,6 +11,7 @@ from dray.convert import to_proto
 from dray.names import id_bytes
 from dray.tls import client_channel
 from dray.views import TokenKind
+from dray.wire_versions import WIRE_MINOR
 from tests.contract.client.raw_calls import send_request
 from tests.integration.node.mtls_leader import secure
 from tests.support.builders import CLUSTER_ID, an_id, an_info, node_id, task_id
@@ -21,7 +22,7 @@ RPCS = {
     for rpc in service.methods
 }
 CLUSTER, NODE = id_bytes(CLUSTER_ID), id_bytes(node_id(1))
-HELLO = node_pb2.Hello(node=to_proto(an_info(1), state_pb2.NodeInfo))
+HELLO = node_pb2.Hello(node=to_proto(an_info(1), state_pb2.NodeInfo), wire_minor=WIRE_MINOR)
 # Each RPC's request in the name of n1; who may make it before, and after, n1 is removed.
 TABLE = {
     "Session": (node_pb2.SessionRequest(cluster_id=CLUSTER, hello=HELLO), {"n1"}, set()),

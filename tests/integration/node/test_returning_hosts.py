@@ -17,6 +17,7 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Put
 from dray.tls import client_channel
+from dray.wire_versions import WIRE_MINOR
 from tests.integration.node.node_stream_server import Node, leading, listening, term
 from tests.support.builders import CLUSTER_ID, an_id, an_info, node_id
 
@@ -67,5 +68,5 @@ async def test_after_a_restore_a_removed_node_is_refused_as_removed_not_as_unreg
         for number, reason in expected.items():
             node = Node(stub, number)
             info = to_proto(an_info(number), state_pb2.NodeInfo)
-            await node.send(hello=node_pb2.Hello(node=info, generation=1))
+            await node.send(hello=node_pb2.Hello(node=info, wire_minor=WIRE_MINOR, generation=1))
             assert (await node.read_kind("refused")).reason == reason
