@@ -195,14 +195,21 @@ class NoticeKind(enum.Enum):
 
     # Restarts and jobs.
     JOB = _detail("these services are jobs, whose containers are removed when they end")
-    RETRIED_JOB = _Style(
-        Importance.ADVICE,
-        'without `restart: "no"`, these jobs are retried until they succeed: {names}',
-        "note",
-    )
     COMPLETED_JOB = _detail("completed earlier and not run again")
     IMPLIED_RESTART = _detail(
-        "with `deploy:` in the file, these services always restart, as in Swarm"
+        "with their `deploy:` keys, these services always restart, as in Swarm"
+    )
+    NO_LONGER_RESTARTED = _Style(  # only the deployment that changes the policy has it
+        Importance.UNMET,
+        "without `restart` in the file, these services are no longer restarted when they exit: "
+        "{names}; to keep one running, add `restart: unless-stopped`",
+        "note",
+    )
+    NO_LONGER_RETRIED = _Style(
+        Importance.UNMET,
+        "without `restart` in the file, these jobs are no longer retried when they fail: {names}; "
+        "to retry one, add `restart: on-failure`",
+        "note",
     )
     PRE_STOP = _detail("pre_stop also runs when these services are updated, moved or scaled down")
 

@@ -388,7 +388,7 @@ def _export_deploy(service: ServiceSpec) -> _Config:
         f"{rule.key} {'==' if rule.op is ConstraintOp.EQUAL else '!='} {rule.value}"
         for rule in placement.constraints
     ]
-    # Always written: its default depends on the rest of the file.
+    # Always written: its default depends on the mode.
     condition = {"condition": _export_value(restart.condition)}
     may_roll_back = service.update.prefers_rollback or service.mode.kind in JOB_KINDS
     pause = {} if may_roll_back else {"failure_action": "pause"}

@@ -69,7 +69,6 @@ def convert_to_project(read_result: ReadResult, request: LoadRequest) -> Convers
         canonical,
         allow_ignored=request.allow_ignored,
         awaited=canonical.jobs_awaited_by_disabled,
-        is_stack=canonical.is_stack,
         disabled=canonical.disabled_services,
         is_local_path=lambda path: (
             path in canonical.local_sources or f"{path}/".startswith(posixpath.join(directory, ""))

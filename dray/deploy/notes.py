@@ -188,42 +188,40 @@ def list_replication_notes(
 def list_lifecycle_notices(
     deployed: ProjectSpec | None, project: ProjectSpec, config: Mapping[str, Any]
 ) -> list[Notice]:
-    """Return the details about services that restart or stop unlike in `docker compose`."""
-    known = {service.name for service in deployed.services} if deployed else set()
-    services = project.services
-    restarting = [service.name for service in services if has_implied_restart(service, config)]
-    hooked = [service.name for service in services if service.task.container.pre_stop]
-    jobs = {  # those that only `service_completed_successfully` has made jobs
-        service.name: service.task.restart
-        for service in services
-        if service.mode.kind in JOB_KINDS and not service.dray.schedule
-        if (written := config["services"].get(service.name))
-        if not (written.get("deploy") or {}).get("mode")
-    }
-    retried = [
-        name
-        for name, policy in jobs.items()
-        if policy.always_restarts(is_success=False) and not config["services"][name].get("restart")
-    ]
-    names_by_kind = {
-        NoticeKind.JOB: list(jobs),
-        NoticeKind.RETRIED_JOB: retried,
-        NoticeKind.IMPLIED_RESTART: restarting,
-        NoticeKind.PRE_STOP: hooked,
-    }
-    return [
-        Notice(kind, name, is_deployed=name in known)
-        for kind, names in names_by_kind.items()
-        for name in names
-    ]
+    """Return the notices about jobs, hooks, and restart policies that are implied or dropped."""
+    known = {service.name: service for service in deployed.services} if deployed else {}
+    notices = []
+    for service in project.services:
+        written, old = config["services"].get(service.name, {}), known.get(service.name)
+        is_job = service.mode.kind in JOB_KINDS
+        kinds = []
+        has_mode = bool((written.get("deploy") or {}).get("mode"))
+        if is_job and written and not has_mode and not service.dray.schedule:
+            kinds.append(NoticeKind.JOB)  # only `service_completed_successfully` has made it one
+        if old and _is_restarted(old) and not (_is_restarted(service) or _states_restart(written)):
+            kinds.append(NoticeKind.NO_LONGER_RETRIED if is_job else NoticeKind.NO_LONGER_RESTARTED)
+        if has_implied_restart(service, config):
+            kinds.append(NoticeKind.IMPLIED_RESTART)
+        if service.task.container.pre_stop:
+            kinds.append(NoticeKind.PRE_STOP)
+        notices += [Notice(kind, service.name, is_deployed=old is not None) for kind in kinds]
+    return notices
 
 
 def has_implied_restart(service: ServiceSpec, config: Mapping[str, Any]) -> bool:
     """Return whether a service always restarts although its file sets no restart policy."""
-    written = config["services"].get(service.name, {})
+    is_stated = _states_restart(config["services"].get(service.name, {}))
+    return service.task.restart.condition is RestartCondition.ANY and not is_stated
+
+
+def _is_restarted(service: ServiceSpec) -> bool:
+    return service.task.restart.condition is not RestartCondition.NONE
+
+
+def _states_restart(written: Mapping[str, Any]) -> bool:
+    """Return whether a service's entry in its file says which exits cause a restart."""
     policy = (written.get("deploy") or {}).get("restart_policy") or {}
-    is_set = written.get("restart") or policy.get("condition")
-    return service.task.restart.condition is RestartCondition.ANY and not is_set
+    return bool(written.get("restart") or policy.get("condition"))
 
 
 def describe_not_rerun(project: str, names: Collection[str]) -> str:

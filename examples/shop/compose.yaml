@@ -28,6 +28,7 @@ services:
     image: busybox:1.37
     command: [httpd, -f, -p, "8000", -h, /www]
     init: true
+    restart: unless-stopped
     configs:
       - {source: cart, target: /www/cgi-bin/cart, mode: 0555}
     volumes: ["data:/data"]

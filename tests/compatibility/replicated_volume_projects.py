@@ -30,6 +30,7 @@ services:
     volumes: ["data:/data"]
     healthcheck: {test: [CMD, test, -d, /data], interval: 2s}
     x-dray: {volume_loss: 1m}
+    restart: always
     deploy: {update_config: {monitor: 0s}}
 volumes:
   data:
@@ -50,6 +51,7 @@ services:
         sleep 1d & wait
     stop_grace_period: 1m
     volumes: ["data:/data"]
+    restart: always
     deploy: {update_config: {monitor: 0s}}
 volumes:
   data: {x-dray: {copies: 2, every: 5s}}

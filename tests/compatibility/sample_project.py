@@ -30,6 +30,7 @@ services:
     command: ["sh", "-c", "trap exit TERM; date >>/data/starts; while :; do sleep 1; done"]
     volumes: ["kept:/data"]
     networks: [back]
+    restart: always
     stop_grace_period: 1s
   everywhere:
     image: dray-test/busybox:1
@@ -39,6 +40,7 @@ services:
   migrate:
     image: dray-test/busybox:1
     command: ["true"]
+    restart: on-failure
     deploy: {mode: replicated-job}
 configs: {page: {content: "a page"}}
 secrets: {password: {file: /etc/hostname}}

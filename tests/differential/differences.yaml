@@ -46,13 +46,6 @@ job-container-is-removed:
   reason: the result must outlive the node
   says: containers are removed when they end
 
-failed-job-is-retried:
-  scope: own
-  compose: "`up` fails when such a service fails"
-  dray: 'retries it, unless it has `restart: "no"`; in the foreground, `up` fails at once'
-  reason: a migration must outlast its database's start
-  says: retried until they succeed
-
 completed-job-does-not-abort:
   scope: commands
   compose: "`--abort-on-container-exit` and `--exit-code-from` also abort when a migration succeeds"
@@ -199,10 +192,10 @@ anonymous-volumes-survive-down:
   dray: "[reuses them](../guides/volumes.md#anonymous-volumes)"
   reason: a database without a named volume would start empty
   says: reuses the anonymous volumes
-deploy-implies-restart:
+replicas-imply-restart:
   compose: never restarts a service without `restart`
-  dray: "[always restarts it](#defaults) if the file has a `deploy:` section"
-  reason: such a file is a Swarm stack, and Swarm restarts by default
+  dray: "[keeps one running](#defaults) that states `deploy.replicas` or `deploy.mode`"
+  reason: it asks for a number of running replicas
   says: always restart, as in Swarm
 timeout-limits-the-wait:
   scope: own

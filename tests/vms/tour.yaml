@@ -4,6 +4,7 @@ name: shop
 x-service: &service
   image: dray-test/web:1
   stop_grace_period: 1s
+  restart: unless-stopped
   deploy: {update_config: {monitor: 0s}}
 
 services:

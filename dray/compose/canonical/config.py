@@ -61,7 +61,6 @@ class CanonicalProject:
             variable or inline; and the seccomp profiles that `security_opt` names.
         disabled_services: Names of services that no active profile enables.
         jobs_awaited_by_disabled: Services whose completion those disabled services depend on.
-        is_stack: Any service has a `deploy:`, even a disabled one.
         environment: The variables that were used, `.env` included.
         warnings: Unset variables and ignored entries.
         local_sources: Bind mount sources that were written relative to this host.
@@ -78,7 +77,6 @@ class CanonicalProject:
     contents: Mapping[KeyPath, bytes]
     disabled_services: tuple[str, ...]
     jobs_awaited_by_disabled: frozenset[str]
-    is_stack: bool
     environment: Mapping[str, str]
     warnings: tuple[Problem, ...]
     local_sources: frozenset[str] = frozenset()
@@ -172,9 +170,9 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         problems.add((request.files[0], 1, 1), "", "is empty", "a Compose file needs `services:`")
     check_expanded_size(session, tree, environment)
     services: Mapping[str, MarkedDict] = tree.get("services") or {}
-    is_stack = any(service.get("deploy") is not None for service in services.values())
+    has_deploy = any(service.get("deploy") is not None for service in services.values())
     stack_warnings: list[Problem] = []
-    if is_stack and request.interpolate:  # a variable may hold HOST:ADDRESS, or a service's name
+    if has_deploy and request.interpolate:  # a variable may hold HOST:ADDRESS, or a service's name
         stack_warnings += _drop_hosts_without_address(services)
         stack_warnings += drop_unmeetable_dependencies(tree)
     fill_implied_values(tree, session.project_name, environment)
@@ -211,7 +209,6 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         contents,
         tuple(sorted(disabled)),
         awaited,
-        is_stack,
         environment,
         tuple(warnings),
         frozenset(session.local_sources),

@@ -84,7 +84,6 @@ def to_project(
     *,
     allow_ignored: bool = False,
     awaited: frozenset[str] = frozenset(),
-    is_stack: bool = False,
     disabled: Collection[str] = (),
     is_local_path: Callable[[str], bool] = lambda _: False,
 ) -> ConversionResult:
@@ -97,7 +96,6 @@ def to_project(
             ignored.
         awaited: Services whose completion is a dependency of services that no active profile
             enables.
-        is_stack: A service that no active profile enables has a `deploy:`.
         disabled: The services that no active profile enables.
         is_local_path: Whether a bind mount's source is on this host, so `dray up` may copy it.
     """
@@ -110,7 +108,7 @@ def to_project(
     state.ignored_key_warnings += [state.make_problem(*item) for item in rewrite.warnings]
     state.deploy_errors += [state.make_problem(*item) for item in rewrite.errors]
     root = ConfigCursor(state, rewrite.config)
-    project, builds = _convert_project(root, awaited, is_stack=is_stack)
+    project, builds = _convert_project(root, awaited)
     project = with_backups(root, project, disabled)
     report_replication_problems(root, project, is_local_path)
     refused += _find_unread_keys(state, refused)
@@ -267,7 +265,7 @@ def _find_unread_keys(state: ConversionState, refused: list[UnappliedKey]) -> li
 
 
 def _convert_project(
-    root: ConfigCursor, awaited_by_disabled: frozenset[str], *, is_stack: bool
+    root: ConfigCursor, awaited_by_disabled: frozenset[str]
 ) -> tuple[ProjectSpec, tuple[Build, ...]]:
     name = _parse_project_name(root.child("name"))
     root.child("include").mark_as_read()
@@ -275,9 +273,8 @@ def _convert_project(
     extensions = xdray.convert_project_extensions(root.child(X_DRAY_KEY))
     services = root.child("services").entries()
     awaited = find_awaited_jobs(services, awaited_by_disabled)
-    is_stack = is_stack or any(cursor.child("deploy").is_set for _, cursor in services)
     in_file = [
-        convert_service(cursor, raw_name, is_stack=is_stack, awaited_by=awaited.get(key, ""))
+        convert_service(cursor, raw_name, awaited_by=awaited.get(key, ""))
         for key, cursor in services
     ]
     in_file = _replace_with_namespace_owners(in_file)

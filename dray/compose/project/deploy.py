@@ -218,33 +218,29 @@ def _parse_spread_preference(cursor: ConfigCursor) -> str:
 
 
 def convert_restart_policy(
-    service: ConfigCursor,
-    *,
-    is_job: bool,
-    is_stack: bool,
-    is_scheduled: bool = False,
-    awaited_by: str = "",
+    service: ConfigCursor, *, is_job: bool, awaited_by: str = ""
 ) -> RestartPolicy:
     """Return the restart policy: `deploy.restart_policy`, else `restart`, else a default.
 
-    The default is Swarm's for a stack, and `docker compose`'s (no restart) for other files. A
-    scheduled job is not restarted; it runs again at its next scheduled time.
+    As in `docker compose`, the default is no restart. Only a service that asks for a number of
+    running replicas is kept running.
 
     Args:
         is_job: Its tasks run to completion.
-        is_stack: The project has a `deploy:` somewhere.
-        is_scheduled: It is a job that runs by the clock or by hand.
         awaited_by: The service that waits for it to complete; "": none does.
     """
     legacy_policy = _parse_legacy_restart(service.child("restart"))
     cursor = service.child("deploy", "restart_policy")
-    default = RestartCondition.ANY if is_stack and not is_job else RestartCondition.NONE
-    default = RestartCondition.ON_FAILURE if is_job and not is_scheduled else default
     if cursor.value is None:
+        is_kept_running = not is_job and _states_replicas_or_mode(service)
+        default = RestartCondition.ANY if is_kept_running else RestartCondition.NONE
         policy = legacy_policy or RestartPolicy(default)
     else:
+        default = RestartCondition.ON_FAILURE if is_job else RestartCondition.ANY
         policy = RestartPolicy(
-            condition=_parse_restart_condition(cursor.child("condition"), default),
+            condition=_parse_restart_condition(
+                cursor.child("condition"), legacy_policy.condition if legacy_policy else default
+            ),
             delay_s=cursor.child("delay").as_duration_s(5.0),
             attempts_max=_parse_max_attempts(cursor.child("max_attempts")),
             window_s=cursor.child("window").as_duration_s(),
@@ -256,6 +252,12 @@ def convert_restart_policy(
         source.report_ignored(f"a job is restarted only after a failure{reason}")
         policy = replace(policy, condition=RestartCondition.ON_FAILURE)
     return policy
+
+
+def _states_replicas_or_mode(service: ConfigCursor) -> bool:
+    # Like Compose, the loader copies `scale` into a `deploy:` section that is there anyway.
+    has_replicas = service.child("deploy", "replicas").is_set and not service.child("scale").is_set
+    return has_replicas or service.child("deploy", "mode").is_set
 
 
 def _parse_restart_condition(cursor: ConfigCursor, default: RestartCondition) -> RestartCondition:

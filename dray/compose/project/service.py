@@ -70,15 +70,12 @@ def find_awaited_jobs(
     return awaited
 
 
-def convert_service(
-    cursor: ConfigCursor, project: str, *, is_stack: bool, awaited_by: str = ""
-) -> ServiceSpec:
+def convert_service(cursor: ConfigCursor, project: str, *, awaited_by: str = "") -> ServiceSpec:
     """Return one service as the cluster stores it; errors are recorded through the cursor.
 
     Args:
         cursor: Its entry.
         project: The project's name, as the file says it.
-        is_stack: The project has a `deploy:` somewhere.
         awaited_by: The service that waits for it to complete, which makes it a job; "": none does.
     """
     name = cursor.name
@@ -106,13 +103,7 @@ def convert_service(
         labelled=label_replicas,
     )
     is_job = service_mode.kind in JOB_KINDS
-    policy = convert_restart_policy(
-        cursor,
-        is_job=is_job,
-        is_stack=is_stack,
-        is_scheduled=bool(extensions.schedule),
-        awaited_by=awaited_by,
-    )
+    policy = convert_restart_policy(cursor, is_job=is_job, awaited_by=awaited_by)
     return ServiceSpec(
         name=name,
         task=_convert_task(cursor, project, policy),

@@ -64,11 +64,21 @@ async def test_remove_orphans_keeps_the_services_of_inactive_profiles(tmp_path):
             assert before.keys() - after.keys() == {"old"}
 
 
-async def test_the_job_retry_note_is_printed_once_across_two_ups(tmp_path, capsys):
-    """Compose would neither retry it nor remove its container."""
-    more = "app: {image: app, depends_on: {web: {condition: service_completed_successfully}}}"
-    async with cluster() as made:
+async def test_the_up_that_drops_restart_policies_says_so_once_and_replaces_nothing(
+    tmp_path, capsys
+):
+    """Earlier releases stored these policies for a file that had none."""
+    waits = "depends_on: {seed: {condition: service_completed_successfully}}"
+    more = f"seed: {{image: seed, %s}}\n  app: {{image: app, {waits}, %s}}"
+    async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
-        await deploy(made, tmp_path, more=more)
-        await deploy(made, tmp_path, more=more)
-    assert capsys.readouterr().err.count("retried until they succeed: web") == 1
+        await deploy(made, tmp_path, more=more % ("restart: on-failure", "restart: always"))
+        before = (await client.list_services("shop")).services
+        await deploy(made, tmp_path, more=more % ("", ""))
+        await deploy(made, tmp_path, more=more % ("", ""))
+        after = (await client.list_services("shop")).services
+    for old, new in zip(before, after, strict=True):
+        assert new.record.spec.keeps_tasks_of(old.record.spec)
+    printed = capsys.readouterr().err
+    assert printed.count("no longer restarted when they exit: app;") == 1
+    assert printed.count("no longer retried when they fail: seed;") == 1

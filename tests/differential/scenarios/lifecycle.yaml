@@ -262,14 +262,21 @@ on-failure-stops-at-success-or-its-limit:
   steps:
     - {do: "compose up -d >&2; eventually compose exec reader sh -c 'test $(cat /data/* | wc -l) = 4'", settle: true}
 
-deploy-section-restarts-other-services:
+deploy-section-restarts-no-other-service:
   compose:
     services:
       web: {<<: *idle, deploy: {replicas: 1}}
       seed: {<<: *box, volumes: [/state], command: [sh, -c, "mkdir /state/ran || { echo again; exec sleep 9999; }"]}
   steps:
-    - do: compose up -d >&2; eventually sh -c 'compose logs seed | grep -q again'
-      differs: {deploy-implies-restart: [exit, stdout, containers]}
+    - compose up -d >&2; eventually sh -c 'compose logs seed | grep -q again'
+
+replicas-keep-a-service-running:
+  compose:
+    services:
+      worker: {<<: *box, deploy: {replicas: 1}, volumes: [/state], command: [sh, -c, "mkdir /state/ran || { echo again; exec sleep 9999; }"]}
+  steps:
+    - do: compose up -d >&2; eventually sh -c 'compose logs worker | grep -q again'
+      differs: {replicas-imply-restart: [exit, stdout, containers]}
 
 # --- scale ---
 

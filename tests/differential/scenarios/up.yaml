@@ -447,7 +447,7 @@ up-keeps-what-has-completed-or-served:
       web: {<<: *slow, command: [sh, -c, "${DO:-touch /ready; sleep 9999}"], depends_on: {migrate: *completed}}
   files: *ci
   steps:
-    - {do: CODE=3 bash ci --wait --wait-timeout 15, differs: {failed-job-is-retried: [exit]}}
+    - CODE=3 bash ci --wait --wait-timeout 15
     - {do: compose up --wait, differs: {job-container-is-removed: [containers]}}
     - {do: compose up --wait, differs: {completed-services-do-not-run-again: [containers]}}
     - {do: DO=false compose up --wait --no-deps web, differs: {failed-update-is-rolled-back: [exit, containers]}}

@@ -19,6 +19,7 @@ services:
 
   client:
     image: dray-test/busybox:1
+    restart: unless-stopped
     command: ["sh", "-c", "trap exit TERM; while :; do sleep 1; done"]
     stop_grace_period: 2s
     depends_on:

@@ -54,7 +54,7 @@ _DEFAULT_UPDATE_CONFIG: Final = {
 _DEFAULT_DEPLOY: Final[Json] = {
     "mode": "replicated",
     "endpoint_mode": "vip",
-    "restart_policy": {"condition": "any", "delay": "5s", "window": "0s"},
+    "restart_policy": {"delay": "5s", "window": "0s"},  # Compose's default condition is not Swarm's
     "update_config": _DEFAULT_UPDATE_CONFIG,
     "rollback_config": _DEFAULT_UPDATE_CONFIG,
 }

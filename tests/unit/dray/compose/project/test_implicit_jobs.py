@@ -13,6 +13,7 @@ from tests.support.compose_cases.files import places_of
 JOB: Final = ServiceModeKind.REPLICATED_JOB
 COMPLETED: Final = "service_completed_successfully"
 ON_FAILURE: Final = RestartPolicy(RestartCondition.ON_FAILURE)
+NEVER: Final = RestartPolicy(RestartCondition.NONE)
 TEXT: Final = """\
 name: shop
 services:
@@ -72,27 +73,27 @@ def migrate_of(result: Loaded) -> ServiceSpec:
 @pytest.mark.parametrize(
     ("keys", "mode", "restart"),
     [
-        ("", ServiceMode(JOB, 1), ON_FAILURE),
-        ('restart: "no"', ServiceMode(JOB, 1), RestartPolicy(RestartCondition.NONE)),
+        ("", ServiceMode(JOB, 1), NEVER),
+        ('restart: "no"', ServiceMode(JOB, 1), NEVER),
         (
             "restart: on-failure:3",
             ServiceMode(JOB, 1),
             RestartPolicy(RestartCondition.ON_FAILURE, attempts_max=3),
         ),
-        ("scale: 2", ServiceMode(JOB, 2), ON_FAILURE),
+        ("scale: 2", ServiceMode(JOB, 2), NEVER),
         (
             "deploy: {restart_policy: {max_attempts: 2}}",
             ServiceMode(JOB, 1),
             RestartPolicy(RestartCondition.ON_FAILURE, attempts_max=2),
         ),
-        ("deploy: {mode: global-job}", ServiceMode(ServiceModeKind.GLOBAL_JOB, 0), ON_FAILURE),
+        ("deploy: {mode: global-job}", ServiceMode(ServiceModeKind.GLOBAL_JOB, 0), NEVER),
     ],
     ids=["bare", "no", "on-failure", "scale", "policy", "mode"],
 )
 def test_a_service_awaited_for_completion_becomes_a_job(
     keys: str, mode: ServiceMode, restart: RestartPolicy
 ) -> None:
-    """It needs no deploy.mode, and is restarted on failure unless it says otherwise."""
+    """It needs no deploy.mode, and is restarted on failure only if it says so."""
     spec = migrate_of(loaded(compose=text_of(keys)))
     assert (spec.mode, spec.task.restart) == (mode, restart)
 
@@ -121,8 +122,8 @@ def test_an_override_file_awaiting_completion_turns_the_service_into_a_job() -> 
             JOB,
             "5:42 services.migrate.deploy.restart_policy.condition",
         ),
-        ("deploy: {mode: replicated}", JOB, ""),
-        ("deploy: {mode: global}", ServiceModeKind.GLOBAL_JOB, ""),
+        ("deploy: {mode: replicated, restart_policy: {delay: 5s}}", JOB, ""),
+        ("deploy: {mode: global, restart_policy: {delay: 5s}}", ServiceModeKind.GLOBAL_JOB, ""),
     ],
     ids=["always", "unless-stopped", "any", "replicated", "global"],
 )

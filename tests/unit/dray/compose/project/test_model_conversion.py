@@ -497,7 +497,7 @@ def test_global_job_and_scale_settings_map_to_modes() -> None:
     assert everywhere.mode == ServiceMode(ServiceModeKind.GLOBAL, 0)
     job = service_of({"deploy": {"mode": "replicated-job", "replicas": 3}})
     assert job.mode == ServiceMode(ServiceModeKind.REPLICATED_JOB, 3)
-    assert job.task.restart.condition is RestartCondition.ON_FAILURE
+    assert job.task.restart.condition is RestartCondition.NONE
     assert service_of({"scale": 4}).mode.replicas == 4
 
 

@@ -1,4 +1,4 @@
-"""The default restart policy is that of Compose or Swarm, depending on the file."""
+"""A service is restarted only if its own entry says so."""
 
 from __future__ import annotations
 
@@ -25,19 +25,27 @@ DB = "services: {db: {image: db}}"
 
 
 @pytest.mark.parametrize(
-    ("deploy", "expected"),
+    ("keys", "expected"),
     [
         ("", NEVER),
-        ("deploy: {replicas: 2}", ALWAYS),
-        ("deploy: {labels: {a: b}}, profiles: [off]", ALWAYS),
+        ("deploy: {resources: {limits: {memory: 128M}}}", NEVER),
+        ("deploy: {placement: {constraints: [node.role == manager]}}", NEVER),
+        ("scale: 2", NEVER),
+        ("scale: 2, deploy: {labels: {a: b}}", NEVER),
+        ("deploy: {mode: replicated-job, replicas: 2}", NEVER),
+        ("deploy: {replicas: 1}", ALWAYS),
+        ("deploy: {mode: global}", ALWAYS),
+        ("deploy: {restart_policy: {delay: 5s}}", ALWAYS),
+        (
+            "restart: on-failure, deploy: {restart_policy: {delay: 5s}}",
+            RestartPolicy(RestartCondition.ON_FAILURE),
+        ),
     ],
-    ids=["compose", "stack", "off"],
 )
-def test_one_deploy_key_gives_all_services_swarms_restart_default(
-    deploy: str, expected: RestartPolicy
-) -> None:
-    """Stacks have services without one as well, and Swarm restarts these, too."""
-    assert restarts(DB, f"services: {{web: {{image: web, {deploy}}}}}")["db"] == expected
+def test_only_replicas_a_mode_or_a_policy_keep_a_service_running_and_no_other(keys, expected):
+    """A memory limit says nothing about whether a seed may run twice."""
+    policies = restarts(DB, f"services: {{web: {{image: web, {keys}}}}}")
+    assert policies == {"db": NEVER, "web": expected}
 
 
 def test_an_explicit_restart_applies_in_compose_and_stack_files() -> None:
