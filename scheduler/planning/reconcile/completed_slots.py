@@ -1,4 +1,4 @@
-"""Keeps a service that has exited with 0 from running again when its task would have to move.
+"""Keeps a service that has ended by itself from running again when its task would have to move.
 
 Docker does not start such a container after a reboot, and a second run of a seed script would
 overwrite data. The result is stored like that of a job, because a lost node reports nothing. Unlike
@@ -65,42 +65,41 @@ def find_completed_slots(
     key, found = ServiceKey(target.project, target.spec.name), CompletedSlots(target.revision)
     is_replicated = target.spec.mode.kind is ServiceModeKind.REPLICATED
     held = context.assigned_tasks.get(key, {})
-    completed = list_completed_slots(context, key, None if is_paused else target.revision)
+    ended = list_slot_results(context, key, None if is_paused else target.revision)
     for verdict in context.list_job_verdicts(key):
         number = verdict.slot.slot
         if (
             is_replicated
-            and number in completed
+            and number in ended
             and not target.awaits_restart(verdict.service_revision)
-            and _is_success_final(context, target, verdict)
+            and _is_result_final(context, target, verdict)
             and number in wanted
-            and not any(_is_reported_alive(context, item) for item in held.get(number, ()))
+            and not any(_has_run_since(context, item, verdict) for item in held.get(number, ()))
         ):
             found.stored[verdict.slot] = verdict.service_revision
         else:
             found.changes.append(DeleteVerdict(verdict, "the slot runs again, or is not wanted"))
     for number, items in held.items() if is_replicated else ():
-        if len(items) != 1 or number not in wanted or not _has_succeeded(context, items[0]):
+        if len(items) != 1 or number not in wanted or not _has_ended_by_itself(context, items[0]):
             continue
         task, is_target = items[0].task, context.matches_revision(items[0], target.revision)
         revision = target.revision if is_target else task.service_revision
         result = read_result(context, revision, items[0]) if is_target or is_paused else None
         is_new = task.slot not in context.snapshot.job_verdicts
         is_new &= not target.awaits_restart(task.service_revision)
-        if result and is_new and _is_success_final(context, target, result):
+        if result and is_new and _is_result_final(context, target, result):
             found.new.add(task.slot)
-            found.changes.append(StoreVerdict(result, "it has exited with 0"))
+            found.changes.append(StoreVerdict(result, "it has ended, and is not restarted"))
     return found
 
 
-def list_completed_slots(
+def list_slot_results(
     context: PlanningContext, key: ServiceKey, revision: ServiceRevision | None
-) -> set[int]:
-    """Return the slots whose stored result is an exit with 0 of a revision; None: of any."""
+) -> dict[int, JobVerdict]:
+    """Return the stored results of a revision by slot; None: of any revision."""
     return {
-        verdict.slot.slot
+        verdict.slot.slot: verdict
         for verdict in context.list_job_verdicts(key)
-        if verdict.exit_code == 0
         if revision is None
         or context.are_revisions_equivalent(key, verdict.service_revision, revision)
     }
@@ -110,7 +109,7 @@ def has_completed(context: PlanningContext, key: ServiceKey) -> bool:
     """Return whether a slot of a service has exited with 0, and so gets no new task."""
     record, rollout = context.snapshot.services[key], context.snapshot.rollouts.get(key)
     target = None if is_update_paused(record, rollout) else target_revision(record, rollout)
-    return bool(list_completed_slots(context, key, target))
+    return any(not result.exit_code for result in list_slot_results(context, key, target).values())
 
 
 def read_result(
@@ -155,22 +154,33 @@ def withhold_new_tasks(
     return stops, allowed
 
 
-def _is_success_final(context: PlanningContext, target: ServiceRecord, result: JobVerdict) -> bool:
+def _is_result_final(context: PlanningContext, target: ServiceRecord, result: JobVerdict) -> bool:
     """Return whether a slot's policy leaves it exited; one that is not updated keeps its own."""
     key, revision = result.slot.service_key, result.service_revision
     is_target = context.are_revisions_equivalent(key, revision, target.revision)
     record = target if is_target else context.snapshot.service_revision(key, revision)
-    return record is not None and record.spec.task.restart.condition in _FINAL_SUCCESS_CONDITIONS
+    if record is None:
+        return False
+    if result.exit_code:
+        return not record.spec.task.restart.always_restarts(is_success=False)
+    return record.spec.task.restart.condition in _FINAL_SUCCESS_CONDITIONS
 
 
-def _is_reported_alive(context: PlanningContext, item: AssignedTask) -> bool:
-    is_reported = context.latest_attempt(item) is not None
-    return is_reported and not item.task.stop and not context.has_reported_final_exit(item)
+def _has_run_since(context: PlanningContext, item: AssignedTask, result: JobVerdict) -> bool:
+    """Return whether a task was started after its slot's result, as by `docker start`."""
+    attempt = context.latest_attempt(item)
+    if attempt is None or item.task.stop:
+        return False
+    is_later = attempt.task_id == result.task_id and attempt.attempt > result.attempt
+    return is_later or not context.has_reported_final_exit(item)
 
 
-def _has_succeeded(context: PlanningContext, item: AssignedTask) -> bool:
-    """Return whether a task has exited with 0 by itself."""
+def _has_ended_by_itself(context: PlanningContext, item: AssignedTask) -> bool:
+    """Return whether a task's program has run and ended; one that never started may still move."""
     attempt = context.latest_attempt(item)
     if attempt is None or attempt.is_asleep or item.task.stop:
         return False
-    return attempt.state is AttemptState.COMPLETED
+    has_started = bool(attempt.started_unix_s) or attempt.exit_code is not None
+    return attempt.state is AttemptState.COMPLETED or (
+        attempt.state is AttemptState.FAILED and has_started
+    )

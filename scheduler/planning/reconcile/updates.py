@@ -36,7 +36,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StoreVerdict,
     VerdictChange,
 )
-from dray.scheduler.planning.reconcile.completed_slots import list_completed_slots
+from dray.scheduler.planning.reconcile.completed_slots import list_slot_results
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -102,10 +102,12 @@ def rollout_status_by_slot(
     )
     views = {number: status_of(held.get(number, [])) for number in wanted}
     # A stored result stands in for a task that is gone.
-    for number in list_completed_slots(context, key, target) & views.keys():
-        if not views[number].has_new_task and views[number].old_revision is None:
+    for number, result in list_slot_results(context, key, target).items():
+        view = views.get(number)
+        if view is not None and not view.has_new_task and view.old_revision is None:
+            is_done = runs_once and not result.exit_code
             views[number] = SlotRolloutStatus(
-                has_new_task=True, is_new_task_healthy=runs_once, has_failed=not runs_once
+                has_new_task=True, is_new_task_healthy=is_done, has_failed=not is_done
             )
     if is_member and not is_update_paused(newest, stored):
         views = {n: _with_role(context, view, held.get(n, [])) for n, view in views.items()}

@@ -15,6 +15,7 @@ from typing import Final
 
 from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS
 from dray.model import (
+    JOB_KINDS,
     AttemptState,
     EventKind,
     EventLevel,
@@ -204,6 +205,8 @@ def verdict_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         record = after.services.get(slot.service_key)
         if verdict is None or not verdict.exit_code or (record and record.spec.dray.run):
             continue  # `round.events` covers job runs
+        if record and record.spec.mode.kind not in JOB_KINDS:
+            continue  # the failure of its task is reported
         subject = f"{slot.project}/{slot_name(slot.service, slot.slot)}"
         detail = verdict.reason or f"exit code {verdict.exit_code}"
         message = f"job {subject} has failed: {detail}"

@@ -365,8 +365,9 @@ class ClusterState:
         record = self.snapshot.services.get(key)
         if verdict is None or record is None:
             return None
-        if verdict.exit_code and record.spec.mode.kind not in JOB_KINDS:  # it is a job no longer
-            return None
+        is_restarted = record.spec.task.restart.always_restarts(is_success=False)
+        if verdict.exit_code and is_restarted and record.spec.mode.kind not in JOB_KINDS:
+            return None  # its policy has changed, or it is a job no longer
         return verdict if self._find_revision_of_result(verdict) else None
 
     def _find_revision_of_result(self, verdict: JobVerdict) -> ServiceRecord | None:
@@ -604,8 +605,12 @@ class ClusterState:
             for report in reports
             if report and report.state in TERMINAL_ATTEMPT_STATES and not report.next_attempt_unix_s
         ]
-        return len(final_states) == len(reports) and any(
-            end is not AttemptState.COMPLETED for end in final_states
+        if len(final_states) < len(reports):
+            return False
+        # A failed task that had to leave its node has left only its result.
+        slots = (slot for slot in self.snapshot.job_verdicts if slot.service_key == key)
+        return any(end is not AttemptState.COMPLETED for end in final_states) or any(
+            result is not None and result.exit_code for result in map(self._job_verdict, slots)
         )
 
     def _certificate_problems(self, record: ServiceRecord) -> list[str]:
@@ -882,6 +887,8 @@ def is_ready(task: Task) -> bool:
 def _has_failed_permanently(task: Task, record: ServiceRecord | None) -> bool:
     """Return whether a task has failed and will not be restarted, nor replaced by `record`'s."""
     report = task.observed
+    if task.task_id is None:  # only its result is left
+        return task.state is SlotState.FAILED
     if report is None or report.next_attempt_unix_s or task.state is not SlotState.FAILED:
         return False
     if record is None or task.service_revision == record.revision:

@@ -294,7 +294,7 @@ class EventBatch:
 
 @dataclass(frozen=True, slots=True)
 class JobVerdict:
-    """The final result of one slot of a job, or of another service that has exited with 0.
+    """The final result of one slot of a job, or of another service that is not restarted.
 
     Attributes:
         service_revision: The revision that it ran.

@@ -1,4 +1,4 @@
-"""A plain service that has exited with 0 does not run again because its node goes away."""
+"""A plain service that has ended by itself does not run again because its node goes away."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ from dray.scheduler.planning.reconcile.actions import (
     MoveTask,
     StoreVerdict,
 )
+from dray.scheduler.planning.reconcile.inputs.task_index import TaskIndex
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.records import JobVerdict
+from dray.views import SlotState
 from tests.support.builders import (
     CountingIds,
     a_node,
@@ -31,15 +35,20 @@ SEED = a_task(1, a_slot(1, "seed"))
 RESULT = JobVerdict(SEED.slot, 1, 0, "", node_id(1), task_id=SEED.task_id, attempt=1)
 
 
-def plan(*, tasks=(), state=None, is_down=False, is_stored=False, options="", others=""):
+def plan(
+    *, tasks=(), state=None, is_down=False, is_stored=False, options="", others="", exit_code=None
+):
     """Plan a cluster of two nodes, whose first has the tasks and reports this state."""
     text = f"services:\n  seed: {{image: seed, {options}}}\n  {others}"
     records = [a_record(spec) for spec in load_project(text).services]
     snapshot = a_snapshot(records, {1: list(tasks)}, nodes=[a_node(1), a_node(2)])
-    snapshot = replace(snapshot, job_verdicts={SEED.slot: RESULT} if is_stored else {})
+    result = replace(RESULT, exit_code=exit_code or 0)
+    snapshot = replace(snapshot, job_verdicts={SEED.slot: result} if is_stored else {})
     conditions = {1: NodeCondition.DOWN if is_down else NodeCondition.READY, 2: NodeCondition.READY}
     nodes = {node_id(n): NodeObservation(c, 0.0, an_info(n)) for n, c in conditions.items()}
-    attempts = {SEED.task_id: AttemptReport(SEED.task_id, 1, state)} if state else {}
+    attempts = (
+        {SEED.task_id: AttemptReport(SEED.task_id, 1, state, exit_code=exit_code)} if state else {}
+    )
     return reconcile(snapshot, ObservedState(nodes, attempts), 1_000.0, CountingIds())
 
 
@@ -63,9 +72,26 @@ def test_the_task_of_a_lost_node_is_removed_and_not_replaced():
     assert not plan(is_stored=True).actions
 
 
-def test_a_failed_task_of_a_lost_node_is_replaced():
-    """Its node may be why it has failed."""
-    assert list_started(plan(tasks=[SEED], state=AttemptState.FAILED, is_down=True)) == ["seed"]
+@pytest.mark.parametrize("options", ["", "restart: on-failure:3"])
+def test_a_task_that_has_failed_for_good_is_not_repeated_when_its_node_is_lost(options):
+    """It may have changed data before it failed."""
+    failed = {"is_down": True, "options": options, "exit_code": 3}
+    planned = plan(tasks=[SEED], state=AttemptState.FAILED, **failed)
+    assert not planned.actions
+    stored = [c.verdict for c in planned.verdicts if isinstance(c, StoreVerdict)]
+    assert replace(RESULT, exit_code=3) in stored
+    [action] = plan(tasks=[SEED], is_stored=True, **failed).actions
+    assert isinstance(action, ForgetTask)
+    assert not plan(is_stored=True, **failed).actions
+    assert list_started(plan(is_stored=True, exit_code=3, options="restart: on-failure")) == [
+        "seed"
+    ]
+
+
+@pytest.mark.parametrize("state", [AttemptState.REJECTED, AttemptState.RUNNING])
+def test_a_task_of_a_lost_node_that_has_not_ended_by_itself_is_replaced(state):
+    """It has never started, or it was running."""
+    assert list_started(plan(tasks=[SEED], state=state, is_down=True)) == ["seed"]
 
 
 @pytest.mark.parametrize(
@@ -91,3 +117,15 @@ def test_the_result_is_deleted_once_it_no_longer_holds(situation, started):
     planned = plan(is_stored=True, **situation)
     assert RESULT in [c.verdict for c in planned.verdicts if isinstance(c, DeleteVerdict)]
     assert list_started(planned) == started
+
+
+def test_a_failure_without_its_task_is_still_shown_and_retried_by_up():
+    """Otherwise the service would seem to wait for a node, and `up` would leave it down."""
+    [spec] = load_project("services: {seed: {image: seed}}").services
+    record = a_record(spec)
+    snapshot = replace(a_snapshot([record]), job_verdicts={SEED.slot: replace(RESULT, exit_code=3)})
+    state = ClusterState(snapshot, TaskIndex(snapshot), LeaderState(ObservedState()), 1_000.0)
+    tasks = state.tasks_of(SEED.slot.service_key)
+    assert [task.state for task in tasks] == [SlotState.FAILED]
+    assert state.count_failed_slots(SEED.slot.service_key, tasks) == 1
+    assert state.has_service_failed(SEED.slot.service_key)
