@@ -42,8 +42,11 @@ from dray.model import (
     PublishMode,
     PullPolicy,
     ResourceLimits,
+    RestartCondition,
+    RestartPolicy,
     SecretSpec,
     ServiceExtensions,
+    ServiceModeKind,
     ServiceSpec,
     TaskTemplate,
     UpdatePolicy,
@@ -264,7 +267,7 @@ def _export_configs_or_secrets(entries: Iterable[ConfigSpec | SecretSpec]) -> _C
 
 
 def _export_service(service: ServiceSpec) -> _Config:
-    task = service.task
+    task, replicas = service.task, service.mode.replicas
     # What the cluster stores, but no Compose key sets.
     deployed = {
         "image_digest": service.image_pin.digest if service.image_pin else None,
@@ -279,6 +282,7 @@ def _export_service(service: ServiceSpec) -> _Config:
                 dependency.service: _export_dependency(dependency)
                 for dependency in service.depends_on
             },
+            "scale": replicas if _lacks_restart_policy(service) and replicas != 1 else None,
             "deploy": _export_deploy(service),
             "x-dray": _export_extensions(service.dray) | _export_task_extensions(task),
             "x-deployed": _drop_empty(deployed),
@@ -409,7 +413,14 @@ def _export_deploy(service: ServiceSpec) -> _Config:
         "update_config": pause | _export_update_policy(service.update),
         "rollback_config": _export_update_policy(service.rollback),
     }
+    if _lacks_restart_policy(service):  # each of these keys would give it one
+        deploy |= dict.fromkeys(("mode", "replicas", "restart_policy"))
     return _hyphenate_enum_values(_drop_empty(deploy), "mode")
+
+
+def _lacks_restart_policy(service: ServiceSpec) -> bool:
+    is_replicated = service.mode.kind is ServiceModeKind.REPLICATED
+    return is_replicated and service.task.restart == RestartPolicy(RestartCondition.NONE)
 
 
 def _export_update_policy(policy: UpdatePolicy) -> _Config:

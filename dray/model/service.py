@@ -72,7 +72,8 @@ class RestartPolicy:
         condition: Which exits cause a restart.
         delay_s: Longest pause before a restart, seconds; 0: the default. The first one if attempts
             are limited.
-        attempts_max: Restarts within the window before giving up; None: no limit.
+        attempts_max: Restarts within the window before giving up; None: no limit. With the
+            condition NONE, 0 tells a file that says "no" from one that says nothing.
         window_s: How long a container must run to count as started well, and the window of
             `attempts_max`, seconds.
     """
@@ -81,6 +82,11 @@ class RestartPolicy:
     delay_s: float = 5.0
     attempts_max: int | None = None
     window_s: float = 0.0
+
+    @property
+    def is_forbidden(self) -> bool:
+        """Whether the file says "no", so that not even a fault of the cluster repeats a run."""
+        return self.condition is RestartCondition.NONE and self.attempts_max == 0
 
     def always_restarts(self, *, is_success: bool) -> bool:
         """Return whether every exit of that kind causes a restart."""
@@ -433,6 +439,11 @@ class ServiceSpec:
         default = RestartAction.REPLACE if self.dray.has_swarm_defaults else RestartAction.KEEP
         is_kept = (self.dray.on_restart or default) is RestartAction.KEEP
         return is_kept and self.mode.kind not in JOB_KINDS
+
+    @property
+    def awaits_outcome(self) -> bool:
+        """Whether a task that may have started is not repeated while its outcome is unknown."""
+        return self.mode.kind in JOB_KINDS or self.task.restart.is_forbidden
 
     def scaled(self, replicas: int) -> ServiceSpec:
         """Return it with another number of replicas."""

@@ -105,6 +105,14 @@ def _describe_node_reason(reason: reasons.NodeReason) -> str:
                 f"node {node} is down; its tasks are not replaced before "
                 f"{_format_time(due_unix_s)} (failover delay)"
             )
+        case reasons.OutcomeUnknown(service, node):
+            return (
+                f"node {node} is down, so its outcome is unknown, and it is not repeated; "
+                f"`dray restart {service}` runs it again"
+            )
+        case reasons.RunsToItsEnd(service):
+            hint = f"; `dray restart {service}` starts it anew elsewhere" if service else ""
+            return f"it is not repeated, so it must end first{hint}"
         case reasons.HostStillResponds(node):
             return (
                 f"dray on {node} is down; its tasks may still run, and stay with their project's "

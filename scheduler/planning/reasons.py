@@ -159,6 +159,25 @@ class FailoverDelay:
 
 
 @dataclass(frozen=True, slots=True)
+class OutcomeUnknown:
+    """A task that must not be repeated may have run, or still run, on a node that is down."""
+
+    service: str
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class RunsToItsEnd:
+    """A task that must not be repeated stays on a drained node until it has ended.
+
+    Attributes:
+        service: The name with which a user can restart it; empty: it is a run of a job.
+    """
+
+    service: str
+
+
+@dataclass(frozen=True, slots=True)
 class HostStillResponds:
     """A node is down but its host runs, so the service stays there with its project's data."""
 
@@ -210,6 +229,8 @@ NodeReason: TypeAlias = (
     | MemoryShortage
     | TooManyReplicas
     | FailoverDelay
+    | OutcomeUnknown
+    | RunsToItsEnd
     | HostStillResponds
     | SingletonLease
     | DrainOverBudget

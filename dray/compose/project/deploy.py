@@ -251,6 +251,9 @@ def convert_restart_policy(
         reason = f", and {awaited_by} waits for this one to complete" if awaited_by else ""
         source.report_ignored(f"a job is restarted only after a failure{reason}")
         policy = replace(policy, condition=RestartCondition.ON_FAILURE)
+    is_stated = legacy_policy is not None or cursor.value is not None
+    if is_stated and not is_job and policy.condition is RestartCondition.NONE:
+        policy = replace(policy, attempts_max=0)  # see `RestartPolicy.is_forbidden`
     return policy
 
 

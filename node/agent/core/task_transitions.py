@@ -505,7 +505,7 @@ def _end_attempt(
         is_job=rules.is_job,
         failures=failures,
         exit_count=len(exit_times),
-        is_transient=cause.is_transient,
+        is_transient=cause.is_transient and not _has_used_its_only_run(state, rules, cause),
     )
     match decision:
         case NoRestart(why):
@@ -518,6 +518,14 @@ def _end_attempt(
                 next_attempt_unix_s=now.unix_s + delay_s,
                 restarts_total=state.restarts_total + has_crashed,
             )
+
+
+def _has_used_its_only_run(state: TaskState, rules: RestartRules, cause: EndCause) -> bool:
+    """Return whether a program whose file forbids a restart may have run in this attempt."""
+    if not rules.restart.is_forbidden or state.stop_cause is StopCause.NAMESPACE:
+        return False  # a container without its namespace is stopped only to start it again
+    is_start_interrupted = state.state is _Attempt.STARTING and cause is EndCause.INTERRUPTION
+    return bool(state.started_unix_s) or is_start_interrupted
 
 
 def _begin_next_attempt(

@@ -158,10 +158,10 @@ def unmovable_services(
 ) -> frozenset[ServiceKey]:
     """Return the services whose tasks stay where they are, besides those with local data.
 
-    Those stay that do not want to move, that are being updated, of which two tasks cannot run at
-    once (a fixed address, a host port, a store), that others have to be beside, whose disruption
-    budget is 0, whose anonymous volumes would stay behind, and whose containers hold a database
-    or cannot be inspected.
+    Those stay that do not want to move, that are being updated, that must not be repeated, of which
+    two tasks cannot run at once (a fixed address, a host port, a store), that others have to be
+    beside, whose disruption budget is 0, whose anonymous volumes would stay behind, and whose
+    containers hold a database or cannot be inspected.
 
     Args:
         is_wanted: Returns whether a service with this `x-dray.rebalance` may be moved.
@@ -185,6 +185,7 @@ def unmovable_services(
         )
         if (
             is_updated
+            or spec.awaits_outcome
             or not has_budget
             or not is_wanted(spec.dray.rebalance)
             or (key not in with_data and (stops_first or find_set(snapshot, key)))

@@ -28,6 +28,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StoreVerdict,
     VerdictChange,
 )
+from dray.scheduler.planning.reconcile.failover import is_outcome_awaited
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
@@ -35,7 +36,7 @@ from dray.scheduler.planning.rollout import is_update_paused, target_revision
 from dray.scheduler.store.core.records import JobVerdict
 
 _FINAL_SUCCESS_CONDITIONS: Final = (RestartCondition.NONE, RestartCondition.ON_FAILURE)
-_NOT_STARTED_EXIT_CODE: Final = 125  # Docker's own, for a container that could not be started
+_NO_EXIT_CODE: Final = 125  # Docker's own, for a failure that is not the program's
 
 
 @dataclass(slots=True)
@@ -80,11 +81,15 @@ def find_completed_slots(
         else:
             found.changes.append(DeleteVerdict(verdict, "the slot runs again, or is not wanted"))
     for number, items in held.items() if is_replicated else ():
-        if len(items) != 1 or number not in wanted or not _has_ended_by_itself(context, items[0]):
+        if len(items) != 1 or number not in wanted:
+            continue
+        lost = read_lost_result(context, target, items[0])
+        if lost is None and not _has_ended_by_itself(context, items[0]):
             continue
         task, is_target = items[0].task, context.matches_revision(items[0], target.revision)
         revision = target.revision if is_target else task.service_revision
         result = read_result(context, revision, items[0]) if is_target or is_paused else None
+        result = result or lost
         is_new = task.slot not in context.snapshot.job_verdicts
         is_new &= not target.awaits_restart(task.service_revision)
         if result and is_new and _is_result_final(context, target, result):
@@ -121,13 +126,46 @@ def read_result(
         return None
     if attempt.state is AttemptState.STOPPED:
         return None
-    exit_code, reason = attempt.exit_code or _NOT_STARTED_EXIT_CODE, attempt.reason
+    exit_code, reason = attempt.exit_code or _NO_EXIT_CODE, attempt.reason
     if attempt.state is AttemptState.COMPLETED:
         exit_code, reason = 0, ""
     dated = context.with_dates(attempt)
     times = (dated.started_unix_s, dated.since_unix_s)
     source = (attempt.task_id, attempt.attempt)
     return JobVerdict(item.task.slot, revision, exit_code, reason, item.node_id, *times, *source)
+
+
+def read_lost_result(
+    context: PlanningContext, record: ServiceRecord, item: AssignedTask
+) -> JobVerdict | None:
+    """Return the failure of a task whose outcome is awaited in vain; None: it is no such task.
+
+    A removed node never reports again. A run that waited for a node would block its job's later
+    runs, unless those need that node too, which is for the caller to know.
+    """
+    spec, slot, run = record.spec, item.task.slot, record.spec.dray.run
+    if not spec.awaits_outcome or (run is None and context.is_registered(item.node_id)):
+        return None
+    if not (
+        context.is_given_up(item, is_singleton=spec.dray.singleton)
+        and context.matches_revision(item, record.revision)
+        and is_outcome_awaited(context, spec, item)
+    ):
+        return None
+    command = f"run {slot.project}/{run.job}" if run else f"restart {slot.project}/{slot.service}"
+    reason = f"its node was lost, so its outcome is unknown; `dray {command}` runs it again"
+    attempt = context.latest_attempt(item)
+    return JobVerdict(
+        slot,
+        record.revision,
+        _NO_EXIT_CODE,
+        reason,
+        item.node_id,
+        context.with_dates(attempt).started_unix_s if attempt else 0.0,
+        context.wall_unix_s,
+        item.task.task_id,
+        attempt.attempt if attempt else 0,
+    )
 
 
 def withhold_new_tasks(
@@ -169,7 +207,7 @@ def _is_result_final(context: PlanningContext, target: ServiceRecord, result: Jo
 def _has_run_since(context: PlanningContext, item: AssignedTask, result: JobVerdict) -> bool:
     """Return whether a task was started after its slot's result, as by `docker start`."""
     attempt = context.latest_attempt(item)
-    if attempt is None or item.task.stop:
+    if attempt is None or item.task.stop or not context.is_registered(item.node_id):
         return False
     is_later = attempt.task_id == result.task_id and attempt.attempt > result.attempt
     return is_later or not context.has_reported_final_exit(item)

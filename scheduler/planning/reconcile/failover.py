@@ -14,6 +14,7 @@ from dray.model import (
     RestartCondition,
     ServiceKey,
     ServiceModeKind,
+    ServiceRecord,
     ServiceSpec,
     has_data,
 )
@@ -32,6 +33,47 @@ from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 PROJECT_WAIT_S: Final = 30.0  # by then a replica has taken over, if there is one
 # Likewise after a host without its daemon falls silent, for which a replica waits 30 s longer.
 SILENCED_HOST_WAIT_S: Final = 60.0
+_UNDER_WAY_STATES: Final = frozenset(
+    {AttemptState.CREATING, AttemptState.STARTING, AttemptState.RUNNING, AttemptState.STOPPING}
+)
+
+
+def is_outcome_awaited(context: PlanningContext, spec: ServiceSpec, item: AssignedTask) -> bool:
+    """Return whether a task must not be repeated elsewhere, because it may have started.
+
+    A node that does not report may have started it since its last report.
+    """
+    if not spec.awaits_outcome or item.task.stop or context.has_reported_final_exit(item):
+        return False
+    newest = context.snapshot.services.get(item.task.slot.service_key)
+    if newest is not None and newest.awaits_restart(item.task.service_revision):
+        return False  # a user has asked for another run
+    attempt, node = context.latest_attempt(item), context.node_observation(item.node_id)
+    is_reporting = (
+        node is not None
+        and node.condition in (NodeCondition.READY, NodeCondition.ISOLATED)
+        and not node.is_catching_up
+    )
+    return attempt is None or not is_reporting or attempt.state in _UNDER_WAY_STATES
+
+
+def list_outcome_waits(context: PlanningContext, record: ServiceRecord) -> Iterator[Reason]:
+    """Yield why tasks that must not be repeated stay on nodes that are down or drained."""
+    key, spec = ServiceKey(record.project, record.spec.name), record.spec
+    if not spec.awaits_outcome:
+        return
+    for items in context.assigned_tasks.get(key, {}).values():
+        for item in items:
+            is_current = context.matches_revision(item, record.revision)
+            if not (is_current and is_outcome_awaited(context, spec, item)):
+                continue
+            # A run cannot be restarted, and it fails when its node is given up.
+            name = "" if spec.dray.run else f"{key.project}/{key.service}"
+            if context.is_down(item.node_id):
+                if name:
+                    yield reasons.OutcomeUnknown(name, context.node_name(item.node_id))
+            elif context.must_be_emptied(item.node_id):
+                yield reasons.RunsToItsEnd(name)
 
 
 def is_blocked_by_unresponsive_engine(
@@ -58,10 +100,10 @@ def is_blocked_by_full_disk(
 ) -> bool:
     """Return whether a task does not serve, on a node whose disk is too full to restart it.
 
-    A service without restarts moves too, as from a lost node, if that node cannot even record its
-    failure.
+    A service without a restart policy moves too, as from a lost node, if that node cannot even
+    record its failure.
     """
-    if spec.mode.kind in JOB_KINDS or not context.is_disk_full(item.node_id):
+    if spec.awaits_outcome or not context.is_disk_full(item.node_id):
         return False
     attempt = context.latest_attempt(item)
     if attempt is None or attempt.is_asleep or context.has_reported_final_exit(item):

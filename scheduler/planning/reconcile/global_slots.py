@@ -16,6 +16,7 @@ from dray.model import ServiceKey, ServiceModeKind, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.actions import ActionReason
+from dray.scheduler.planning.reconcile.failover import is_outcome_awaited
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.subnets import subnet_number
@@ -104,6 +105,22 @@ def should_wait_for_node_return(
             key, item.task.service_revision, target_record.revision
         )
         and not context.has_passed_else_wake_at(failover_unix_s + NODE_RETURN_TIMEOUT_S)
+    )
+
+
+def is_global_job_unfinished(
+    context: PlanningContext, record: ServiceRecord, item: AssignedTask
+) -> bool:
+    """Return whether a global job's task stays on a node that is down or drained.
+
+    Otherwise it would run a second time when that node takes tasks again.
+    """
+    return (
+        record.spec.mode.kind is ServiceModeKind.GLOBAL_JOB
+        and context.is_registered(item.node_id)
+        and (context.is_down(item.node_id) or context.must_be_emptied(item.node_id))
+        and context.matches_revision(item, record.revision)
+        and is_outcome_awaited(context, record.spec, item)
     )
 
 

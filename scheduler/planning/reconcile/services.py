@@ -36,6 +36,7 @@ from dray.scheduler.planning.reconcile.actions import (
 from dray.scheduler.planning.reconcile.budget import slots_over_budget
 from dray.scheduler.planning.reconcile.completed_slots import (
     find_completed_slots,
+    read_lost_result,
     read_result,
     withhold_new_tasks,
 )
@@ -62,11 +63,13 @@ from dray.scheduler.planning.reconcile.dependencies import (
 from dray.scheduler.planning.reconcile.failover import (
     find_starting_replacement,
     list_failover_delays,
+    list_outcome_waits,
     list_singleton_waits,
 )
 from dray.scheduler.planning.reconcile.global_slots import (
     global_slot_nodes,
     global_stop_reason,
+    is_global_job_unfinished,
     node_slot_numbers,
     should_keep_until_update_proven,
     should_wait_for_node_return,
@@ -231,7 +234,9 @@ def _waiting_notes(
 ) -> list[StatusNote]:
     """Return notes on what a service waits for: an unmet dependency, and unreachable nodes."""
     list_waits = list_singleton_waits if record.spec.dray.singleton else list_failover_delays
-    waits = (dependency, *list_waits(context, key), *list_database_waits(context, key))
+    # No delay ends the wait for an outcome.
+    for_nodes = dict.fromkeys(list_outcome_waits(context, record)) or list_waits(context, key)
+    waits = (dependency, *for_nodes, *list_database_waits(context, key))
     return [StatusNote(service_display_name(key), wait) for wait in waits if wait]
 
 
@@ -324,6 +329,7 @@ def _stop_surplus_tasks(
                 item.task.task_id
                 for item in items
                 if should_wait_for_node_return(context, target_record, item)
+                or is_global_job_unfinished(context, target_record, item)
             }
         reason = global_stop_reason(context, items) if is_global else ActionReason.SCALED_DOWN
         leaving = [item for item in items if item.task.task_id not in stay]
@@ -925,6 +931,9 @@ def _plan_job(
                 plan.stop_actions += stop_or_forget_tasks(context, items, ActionReason.JOB_DONE)
             continue
         ended = _job_result(context, record, slot_key, items)
+        for item in items:
+            if item.node_id != node_id or not context.is_registered(item.node_id):
+                ended = ended or read_lost_result(context, record, item)
         if ended is not None:
             plan.verdicts.append(StoreVerdict(ended, ActionReason.JOB_DONE.value))
             continue

@@ -13,6 +13,8 @@
   assigned until its replacement serves: if the node returns first, it is kept and the replacement
   is stopped. A singleton is waited for until its last lease has expired; then it is replaced,
   whatever its node's condition.
+- A task of a job, or with `restart: "no"`, that may have started is not replaced for its node's
+  sake. It waits for a node that is down, and runs to its end on one that is drained or isolated.
 """
 
 from __future__ import annotations
@@ -44,6 +46,7 @@ from dray.scheduler.planning.reconcile.failover import (
     find_project_wait,
     is_blocked_by_full_disk,
     is_blocked_by_unresponsive_engine,
+    is_outcome_awaited,
 )
 from dray.scheduler.planning.reconcile.inputs.observed import is_attempt_ready
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -452,8 +455,17 @@ def _reason_to_move(
     if not context.is_registered(item.node_id):
         return ActionReason.NODE_REMOVED if is_lost else None
     is_down = context.is_down(item.node_id)
+    is_awaited = (
+        slot.spec is not None
+        and is_outcome_awaited(context, slot.spec, item)
+        and not _needs_new_revision(context, slot, item)
+    )
     if is_lost or is_down:
-        if not is_lost or (slot.waits_for_pinned_node and slot.pinned_to == item.node_id):
+        if (
+            not is_lost
+            or is_awaited
+            or (slot.waits_for_pinned_node and slot.pinned_to == item.node_id)
+        ):
             return None
         return ActionReason.NODE_DOWN if is_down else ActionReason.NODE_UNREACHABLE
     if _needs_new_revision(context, slot, item):
@@ -466,16 +478,19 @@ def _reason_to_move(
         return ActionReason.DISK_FULL
     # An attached run cannot start again elsewhere, because its input is used up.
     is_attached = slot.spec and slot.spec.dray.run and slot.spec.dray.run.is_attached
-    if slot.may_leave_node and context.is_drained(item.node_id) and not is_attached:
+    if slot.may_leave_node and context.is_drained(item.node_id) and not (is_attached or is_awaited):
         return ActionReason.NODE_DRAINED
-    if context.is_isolated(item.node_id) and (slot.may_leave_node or not slot.has_shared_data):
+    is_isolated = context.is_isolated(item.node_id) and not is_awaited
+    if is_isolated and (slot.may_leave_node or not slot.has_shared_data):
         return ActionReason.NODE_ISOLATED
     if slot.spec is not None and not _is_node_still_eligible(context, slot.spec, item.node_id):
         return ActionReason.NODE_UNSUITABLE
     if slot.spec is not None and _is_sidecar_left_behind(context, slot.spec, item):
         return ActionReason.NODE_UNSUITABLE
     leaving = context.departures_by_task.get(item.task.task_id)
-    return leaving.reason if leaving is not None and slot.may_leave_node else None
+    return (
+        leaving.reason if leaving is not None and slot.may_leave_node and not is_awaited else None
+    )
 
 
 def _is_sidecar_left_behind(

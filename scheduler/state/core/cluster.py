@@ -45,6 +45,7 @@ from dray.scheduler.planning.reasons import (
     ConfirmationPending,
     FailoverDelay,
     HostStillResponds,
+    OutcomeUnknown,
     OverlapDoesNotFit,
     Reason,
     needs_volume_recovery,
@@ -557,7 +558,8 @@ class ClusterState:
         """Return the leader's note on tasks that wait for a lost node: its volumes, or a delay."""
         notes = self._get_planning_notes(key)
         is_about_node = any(
-            isinstance(note, FailoverDelay | HostStillResponds) or needs_volume_recovery(note)
+            isinstance(note, FailoverDelay | HostStillResponds | OutcomeUnknown)
+            or needs_volume_recovery(note)
             for note in notes
         )
         is_waiting = is_about_node and any(task.state is SlotState.UNKNOWN for task in tasks)

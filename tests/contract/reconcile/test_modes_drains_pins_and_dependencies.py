@@ -182,8 +182,8 @@ def test_a_jobs_failure_reason_is_stored() -> None:
     }
 
 
-def test_on_a_lost_node_unfinished_job_tasks_move_and_completed_ones_are_recorded() -> None:
-    """What was not reported to have ended runs again elsewhere; what was is concluded."""
+def test_on_a_lost_node_unfinished_job_tasks_wait_and_completed_ones_are_recorded() -> None:
+    """What was not reported to have ended may still run; what was is concluded."""
     world = World.of(a_record(a_job(2)), nodes=2)
     world.carry_out(world.plan())
     world.report()
@@ -191,8 +191,7 @@ def test_on_a_lost_node_unfinished_job_tasks_move_and_completed_ones_are_recorde
     say(world, 1, AttemptState.COMPLETED, exit_code=0)
     world.conditions[lost] = NodeCondition.DOWN
     plan = world.plan()
-    moved = {action.slot.slot for action in plan.actions if isinstance(action, MoveTask)}
-    assert moved == {2} & set(homes(world)[lost])
+    assert plan.actions == ()
     assert any(isinstance(change, StoreVerdict) for change in plan.verdicts)
 
 
@@ -241,11 +240,12 @@ def test_a_global_job_is_not_run_again_on_a_node_that_returns() -> None:
 # ---- leaving a node
 
 
-def test_a_job_stops_on_a_drained_node_before_it_restarts_elsewhere() -> None:
+def test_a_job_that_waits_for_its_image_stops_on_a_drained_node_before_it_moves() -> None:
     """Two tasks at once would do its work twice."""
     world = World.of(a_record(a_job(1)), nodes=2)
     world.settle()
     (home,) = (number for number, tasks in world.tasks.items() if tasks)
+    say(world, 1, AttemptState.PULLING)
     world.drained.add(home)
     for _ in range(4):
         world.carry_out(world.plan())

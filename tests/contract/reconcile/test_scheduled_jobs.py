@@ -269,7 +269,7 @@ def test_a_standalone_attached_run_without_a_node_ends_after_an_hour() -> None:
 
 
 @pytest.mark.parametrize("is_attached", [True, False])
-def test_a_drain_moves_a_run_unless_a_client_is_attached(is_attached) -> None:
+def test_a_drain_waits_for_a_run(is_attached) -> None:
     """Stopping it would cut a migration in half, and its input cannot be sent again."""
     run = JobRun("dump", 1, is_attached=is_attached, is_standalone=True)
     world = World.of(build_run_service(a_job(), run, 1_000.0), nodes=2)
@@ -279,4 +279,4 @@ def test_a_drain_moves_a_run_unless_a_client_is_attached(is_attached) -> None:
     world.drained |= {number for number, tasks in world.tasks.items() if tasks}
     go_on(world)
     assert len(before) == 1
-    assert (world.all_tasks() == before) == is_attached
+    assert world.all_tasks() == before

@@ -163,7 +163,11 @@ class Checker:
         known = {slot for slot, _ in self._world.completed}
         if verdict.slot.service_key in self._runs and verdict.exit_code == STOPPED_EXIT_CODE:
             return  # its job was removed
-        if verdict.exit_code != 0 or verdict.slot not in known:
+        if "outcome is unknown" in verdict.reason:
+            is_registered = self._world.data.item(keys.node_key(verdict.node_id)) is not None
+            if is_registered and verdict.slot.service_key not in self._runs:
+                self._broken(f"{name} gives up {verdict.slot}, whose node may still report")
+        elif verdict.exit_code != 0 or verdict.slot not in known:
             self._broken(f"{name} holds {verdict.slot} to be done: {verdict.exit_code}")
 
     def _check_reasons(self, name: str, assignment: Assignment) -> None:
@@ -438,7 +442,8 @@ class Checker:
         has_room = self.gaps.has_room(slot, record, assigned, home, beside=True)
         if record.spec.mode.kind is ServiceModeKind.REPLICATED_JOB:
             is_done = slot in self._done
-            is_fine = not held and (is_done or not has_room)
+            is_awaited = len(held) == 1 and not (is_done or held[0][0].has_power)
+            is_fine = is_awaited or (not held and (is_done or not has_room))
             return [] if is_fine else [f"{slot} is a job: done {is_done}, {held}"]
         homes = [each for each in self._world.nodes.values() if each.node_id == self._home(slot)]
         if any(not home.has_power or self._is_drained(home.node_id) for home in homes):

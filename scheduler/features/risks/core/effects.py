@@ -159,6 +159,8 @@ def _explain_down(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str, 
         return "capacity", "it may be preempted, and not all tasks fit", fix
     if record.spec.mode.kind in GLOBAL_KINDS:
         return "replicas", "it is ready on no other node", "let it run on another node"
+    if record.spec.awaits_outcome:
+        return "replicas", 'with `restart: "no"`, it is not repeated', 'remove `restart: "no"`'
     if slot in loss.without_image:
         image = record.spec.task.container.image.reference
         if base.facts.images[record.local_image_names[0]].unknown - loss.nodes:

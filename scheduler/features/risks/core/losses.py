@@ -153,6 +153,7 @@ class Baseline:
         project, context = self.snapshot.projects.get(key.project), self.context
         return (
             record.spec.mode.kind is ServiceModeKind.REPLICATED
+            and not record.spec.awaits_outcome
             and not (has_data(record.spec.task.container) or (project and project.spec.gang))
             and not self.list_pins(SlotKey(key.project, key.service, 1))
             and not (list_owned_volumes(self.snapshot, key) or list_awaited_nodes(context, key))

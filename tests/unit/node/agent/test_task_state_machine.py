@@ -293,6 +293,22 @@ def test_a_reboot_or_start_timeout_retries_a_no_restart_service_but_not_a_job(
     assert run(a_state(state), *events, rules=job).is_finished
 
 
+@pytest.mark.parametrize(
+    ("state", "events", "has_run"),
+    [
+        (S.RUNNING, (ContainerExited(255, is_reboot=True),), True),
+        (S.RUNNING, (HostShuttingDown(), ContainerStopped()), True),
+        (S.STARTING, (ContainerGone(is_reboot=True),), True),
+        (S.CREATING, (HostShuttingDown(), ContainerStopped()), False),
+        (S.CREATING, (StartDeadlineExceeded(), ContainerStopped()), False),
+    ],
+)
+def test_with_restart_no_only_a_program_that_has_not_run_is_tried_again(state, events, has_run):
+    """It may have done its work before the reboot."""
+    rules = RestartRules(RestartPolicy(RestartCondition.NONE, attempts_max=0))
+    assert run(a_state(state), *events, rules=rules).is_finished == has_run
+
+
 def test_a_missing_image_is_final_without_a_restart_policy() -> None:
     """An image that does not exist will not exist in a minute: whoever asked for it is told."""
     assert run(a_state(S.PULLING), NO_IMAGE, rules=NEVER).is_finished

@@ -478,7 +478,7 @@ def test_placement_attribute_names_are_case_insensitive(told: str, key: str, val
 @pytest.mark.parametrize(
     ("told", "policy"),
     [
-        ("no", RestartPolicy(RestartCondition.NONE)),
+        ("no", RestartPolicy(RestartCondition.NONE, attempts_max=0)),
         ("always", RestartPolicy(RestartCondition.ANY)),
         ("unless-stopped", RestartPolicy(RestartCondition.UNLESS_STOPPED)),
         ("on-failure", RestartPolicy(RestartCondition.ON_FAILURE)),

@@ -52,4 +52,14 @@ def test_an_explicit_restart_applies_in_compose_and_stack_files() -> None:
     """`restart` is older than `deploy`, and people write it in stacks, too."""
     text = "services: {{db: {{image: db, restart: {}}}, web: {{image: web, {}}}}}"
     assert restarts(text.format("always", ""))["db"] == ALWAYS
-    assert restarts(text.format('"no"', "deploy: {replicas: 2}"))["db"] == NEVER
+    assert restarts(text.format('"no"', "deploy: {replicas: 2}"))["db"].is_forbidden
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_forbidden"),
+    [("", False), ('restart: "no"', True), ("deploy: {restart_policy: {condition: none}}", True)],
+)
+def test_a_stated_no_differs_from_no_policy(keys, is_forbidden):
+    """Only the first keeps a service down after its node has failed."""
+    policy = restarts(f"services: {{db: {{image: db, {keys}}}}}")["db"]
+    assert (policy.condition, policy.is_forbidden) == (RestartCondition.NONE, is_forbidden)
