@@ -52,6 +52,7 @@ _TASK_DEFAULTS: Final = {
     "earlier_start_unix_s": 0.0,
     "log_starts_unix_s": (0.0, 0.0),
     "has_run_well": False,
+    "was_healthy": False,
     "is_kept": False,
     "is_stopped_by_user": False,
 }

@@ -301,7 +301,7 @@ class ServiceExtensions:
             `volume_loss` is WAIT.
         prefer_same_zone: Connections go to replicas in the caller's zone while one is ready.
         on_unhealthy: What a node does with an unhealthy container. None: KEEP for a container with
-            data, otherwise RESTART.
+            data or one that was never healthy, otherwise RESTART.
         has_swarm_defaults: The Docker API created it, so an absent `on_unhealthy` means
             RESTART_AT_ONCE. Not compared: `dray up` of the same file changes nothing.
         member_set: Whether the replicas are members of a set. None: the cluster recognizes sets by

@@ -94,7 +94,8 @@ class UnhealthyTaskController:
         )
 
     def _needs_turn(self, state: TaskState) -> bool:
-        decision = decide_unhealthy_stop(self._tasks.get_restart_rules(state.task_id), "")
+        rules = self._tasks.get_restart_rules(state.task_id)
+        decision = decide_unhealthy_stop(rules, "", was_healthy=state.was_healthy)
         return isinstance(decision, Keep) and decision.needs_turn
 
     def _is_needed(self, task_id: TaskId, held: _HeldTicket) -> bool:

@@ -569,7 +569,8 @@ SERVICE_KEYS: Final = (
         "on_unhealthy",
         XDrayValueKind.CHOICE,
         "An unhealthy container keeps running, restarts within `unavailable_max` (one at a time "
-        "by default), or restarts at once. By default, keep if it has data, otherwise restart.",
+        "by default), or restarts at once. By default, keep if it has data or was never healthy, "
+        "otherwise restart.",
         choices=("keep", "restart", "restart_at_once"),
     ),
     KeySpec(

@@ -149,19 +149,27 @@ def may_have_lost_successor(task: TaskAssignment, view: FactView, *, has_stalled
 
 
 def decide_unhealthy_stop(
-    rules: RestartRules, check_failure: str, slots_ahead: Sequence[str] | None = None
+    rules: RestartRules,
+    check_failure: str,
+    slots_ahead: Sequence[str] | None = None,
+    *,
+    was_healthy: bool,
 ) -> Stop | Keep:
     """Decide whether an unhealthy container is stopped now.
 
     Args:
         check_failure: How its check failed; may be empty.
         slots_ahead: The replicas whose restarts come first; empty: it is its turn; None: unknown.
+        was_healthy: The task's check has passed before.
     """
     parts = (REASON_BY_CAUSE[StopCause.UNHEALTHY], check_failure[:_CHECK_FAILURE_LENGTH_MAX])
     reason, action = ": ".join(filter(None, parts)), rules.on_unhealthy
     would_end = rules.restart.condition is RestartCondition.NONE and not rules.is_job
     if action is UnhealthyAction.KEEP or would_end:
         return Keep(reason)
+    if action is None and not was_healthy:
+        # The check itself may be broken, as without `curl` in the image; no restart would fix that.
+        return Keep(f"{reason}{_KEPT_PREFIX} because the check has never passed")
     if action is UnhealthyAction.RESTART_AT_ONCE or rules.is_job:
         return Stop(StopCause.UNHEALTHY, reason)
     if action is None and rules.has_data:

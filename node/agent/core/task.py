@@ -63,6 +63,7 @@ class TaskState:
         earlier_start_unix_s: When its container had last started before this attempt; 0: never.
         log_starts_unix_s: Where the previous and the latest run begin in its container's log.
         has_run_well: Its container has had a run that went well, and that has ended.
+        was_healthy: Its health check had passed before its current result.
         is_kept: It is not assigned, and its stopped container waits for it to be assigned again.
         is_stopped_by_user: `docker stop` has ended it, so its restart policy does not apply.
         is_started_by_user: `docker start` has started its container, so no step does that again.
@@ -100,6 +101,7 @@ class TaskState:
     earlier_start_unix_s: float = 0.0
     log_starts_unix_s: tuple[float, float] = (0.0, 0.0)
     has_run_well: bool = False
+    was_healthy: bool = False
     is_kept: bool = False
     is_stopped_by_user: bool = False
     is_started_by_user: bool = False
@@ -108,6 +110,11 @@ class TaskState:
     def container_number(self) -> int:
         """The number in its container's name and labels. It only grows, by one per container."""
         return self.attempt + self.number_offset
+
+    @property
+    def has_been_healthy(self) -> bool:
+        """Whether its health check has ever passed, in this attempt or an earlier one."""
+        return self.was_healthy or self.health is Health.HEALTHY
 
     @property
     def has_attempt_ended(self) -> bool:

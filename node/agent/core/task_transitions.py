@@ -135,6 +135,7 @@ def resume_task(state: TaskState, now: ClockReading) -> TaskState:
 
 def _pass_on_container(last: TaskState, fresh: TaskState, *, is_reused: bool) -> TaskState:
     """Return a new attempt with the container of the last one, or with the next number."""
+    fresh = replace(fresh, was_healthy=last.has_been_healthy)
     if not (is_reused and last.container_id):
         return replace(fresh, number_offset=last.container_number + 1 - fresh.attempt)
     return replace(
@@ -224,6 +225,7 @@ def _on_started(
         remark=remark,
         started_unix_s=event.started_unix_s,
         health=event.health,
+        was_healthy=state.has_been_healthy,
         ports=FIRST_CHECK if rules.may_need_ports and event.health is Health.NONE else NO_CHECK,
         deadline_at_s=None,
         is_started_by_user=False,
@@ -330,7 +332,7 @@ def _on_health_observed(
     assert isinstance(event, HealthObserved)
     if event.health is state.health:
         return state
-    updated = replace(state, health=event.health)
+    updated = replace(state, health=event.health, was_healthy=state.has_been_healthy)
     if state.state is not _Attempt.RUNNING:
         return updated
     if event.health is Health.UNHEALTHY:
@@ -356,7 +358,9 @@ def _handle_unhealthy(
     slots_ahead: tuple[str, ...] | None = None,
 ) -> TaskState:
     """Stop an unhealthy container, or record why it keeps running."""
-    decision = decide_unhealthy_stop(rules, check_failure, slots_ahead)
+    decision = decide_unhealthy_stop(
+        rules, check_failure, slots_ahead, was_healthy=state.was_healthy
+    )
     if not isinstance(decision, Keep):
         return _enter_stopping(state, decision, now)
     reason = decision.reason[:REASON_LENGTH_MAX]

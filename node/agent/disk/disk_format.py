@@ -218,6 +218,7 @@ def _task_to_fields(state: TaskState) -> dict[str, Any]:
         "earlier_start_unix_s": state.earlier_start_unix_s,
         "log_starts_unix_s": list(state.log_starts_unix_s),
         "has_run_well": state.has_run_well,
+        "was_healthy": state.was_healthy,
         "is_kept": state.is_kept,
         "is_stopped_by_user": state.is_stopped_by_user,
         "slot": [slot.project, slot.service, slot.slot],
@@ -277,6 +278,7 @@ def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
         earlier_start_unix_s=float(fields["earlier_start_unix_s"]),
         log_starts_unix_s=(previous_unix_s, latest_unix_s),
         has_run_well=bool(fields["has_run_well"]),
+        was_healthy=bool(fields["was_healthy"]),
         is_kept=bool(fields["is_kept"]),
         is_stopped_by_user=bool(fields["is_stopped_by_user"]),
     )

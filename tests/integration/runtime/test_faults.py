@@ -40,6 +40,7 @@ from dray.model import (
     RestartPolicy,
     TaskAssignment,
     TaskSpecEntry,
+    UnhealthyAction,
     VolumeSpec,
 )
 from dray.node.resources.monitor import HostMonitor
@@ -205,7 +206,7 @@ def faults(registry: Registry) -> dict[str, Fault]:
             ("exit code 4: no luck",),
         ),
         "unhealthy": Fault(
-            {"healthcheck": check},
+            {"healthcheck": check, "on_unhealthy": UnhealthyAction.RESTART},
             S.FAILED,
             ("health check failed: exit code 22: HTTP 502", "limit"),
             loop,

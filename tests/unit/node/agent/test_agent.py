@@ -36,6 +36,7 @@ from dray.model import (
     RestartPolicy,
     ServiceKey,
     StoreRevision,
+    UnhealthyAction,
     VolumeSpec,
 )
 from dray.node.agent.core.assignment import RejectionKind
@@ -422,7 +423,8 @@ async def test_an_unhealthy_task_is_reported_with_its_check_output(rig: FakeRig)
     """The check's own words are the reason of the attempt that was ended for it."""
     check = Healthcheck(HealthcheckKind.EXEC, SICK, interval_s=0.05, retries=1)
     async with rig.daemon():
-        await rig.assign(a_task(1), entries=(an_entry(healthcheck=check, restart=LATER),))
+        entry = an_entry(healthcheck=check, restart=LATER, on_unhealthy=UnhealthyAction.RESTART)
+        await rig.assign(a_task(1), entries=(entry,))
         reason = (await rig.reached(S.FAILED)).reason
         assert reason.startswith("its health check failed: exit code 22: HTTP 502 Bad Gateway")
 
@@ -459,7 +461,8 @@ async def test_enabling_a_restart_policy_stops_an_already_unhealthy_task(rig: Fa
             lambda: rig.agent.tasks.states[task_id(1)].health is Health.UNHEALTHY, "ill"
         )
         assert (await rig.reason()).state is S.RUNNING
-        await rig.assign(a_task(1), entries=(an_entry(healthcheck=check, restart=LATER),))
+        entry = an_entry(healthcheck=check, restart=LATER, on_unhealthy=UnhealthyAction.RESTART)
+        await rig.assign(a_task(1), entries=(entry,))
         reason = (await rig.reached(S.FAILED)).reason
         assert reason.startswith("its health check failed: exit code 22: HTTP 502 Bad Gateway")
 

@@ -270,7 +270,12 @@ def test_an_unhealthy_service_without_restarts_keeps_running() -> None:
     began = ContainerStarted(NOW.unix_s, Health.UNHEALTHY)
     assert run(a_state(S.STARTING), began, rules=NEVER).state is S.RUNNING
     job = RestartRules(NEVER.restart, is_job=True)
-    assert run(a_state(S.RUNNING), HealthObserved(Health.UNHEALTHY), rules=job).state is S.STOPPING
+    assert (
+        run(
+            a_state(S.RUNNING, health=Health.HEALTHY), HealthObserved(Health.UNHEALTHY), rules=job
+        ).state
+        is S.STOPPING
+    )
 
 
 @pytest.mark.parametrize(

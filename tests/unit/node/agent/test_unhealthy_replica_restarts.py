@@ -36,7 +36,7 @@ TURN_S = SETTLE_S + 2 * POLL_INTERVAL_S
 class ReplicaNodes:
     """Nodes with replicas of one service, and their gossip, which takes one step to arrive."""
 
-    def __init__(self, *slots_by_node, **changes):
+    def __init__(self, *slots_by_node, health=Health.HEALTHY, **changes):
         self.clock = ManualClock()
         self.sent, self.facts = {}, {}
         self.states = dict.fromkeys(range(len(slots_by_node)), MemberState.ALIVE)
@@ -48,7 +48,9 @@ class ReplicaNodes:
             assignment = Assignment(CLUSTER, NODE, EPOCH, 1, tasks, (entry,))
             table.set_restart_rules(AssignedTasks(assignment))
             for task in tasks:
-                table.add(TaskState(task.task_id, task.slot, state=AttemptState.RUNNING))
+                table.add(
+                    TaskState(task.task_id, task.slot, state=AttemptState.RUNNING, health=health)
+                )
             self.tables |= dict.fromkeys(slots, table)
             discovery = SimpleNamespace(
                 view=lambda: self,
@@ -144,6 +146,23 @@ async def test_service_settings_limit_how_many_unhealthy_replicas_restart(change
     assert await cluster.list_stopped() == stopped
 
 
+@pytest.mark.parametrize(
+    ("changes", "stopped"),
+    [({}, []), ({"is_job": True}, []), ({"on_unhealthy": UnhealthyAction.RESTART}, [1])],
+)
+async def test_a_replica_that_was_never_healthy_restarts_only_if_its_file_says_so(changes, stopped):
+    """Its image may lack the program of the check. It holds no turn that others would wait for."""
+    cluster = ReplicaNodes([1], health=Health.STARTING, **changes)
+    cluster.report(Health.UNHEALTHY)
+    assert await cluster.list_stopped() == stopped
+    if not stopped:
+        assert "has never passed" in cluster.state(1).reason
+        assert not any(cluster.facts.values())
+        cluster.report(Health.HEALTHY)
+        cluster.report(Health.UNHEALTHY)
+        assert await cluster.list_stopped() == [1]
+
+
 async def test_the_only_replica_restarts_at_once_every_time():
     """It waits neither for gossip nor for the end of its own turn."""
     cluster = ReplicaNodes([1])
@@ -186,4 +205,4 @@ async def test_a_dead_or_unreadable_restart_ticket_is_ignored(is_dead):
 def test_without_restarts_only_a_job_is_stopped_for_its_health(is_job, decision):
     """A service would never return, while a job's run must end as failed."""
     rules = RestartRules(RestartPolicy(RestartCondition.NONE), is_job=is_job)
-    assert isinstance(decide_unhealthy_stop(rules, "", ()), decision)
+    assert isinstance(decide_unhealthy_stop(rules, "", (), was_healthy=True), decision)
