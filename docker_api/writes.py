@@ -95,7 +95,8 @@ class WriteHandlers:
         self._read_handlers = reads
         self._clock = clock
         self._project_locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
-        self._removed_resource_ids: dict[str, None] = {}  # removed with their stack
+        # What was removed with its stack, by id; a secret is kept under its project and key.
+        self._removed_resource_ids: dict[str, tuple[str, str] | None] = {}
 
     # --- services ---
 
@@ -369,6 +370,8 @@ class WriteHandlers:
             resource = await self._find_resource(client, term, kind)
             if resource is None:
                 if term in self._removed_resource_ids:
+                    if secret := self._removed_resource_ids[term]:
+                        await _remove_kept_secret(client, *secret)
                     return Reply(b"", 204)
                 raise NotFound(f"{section[:-1]} {term} not found")
             stored = resource.project
@@ -383,6 +386,8 @@ class WriteHandlers:
                 await self._remove_from_project(client, project, path)
             else:
                 await client.remove_project(project)
+            if kind is SecretSpec and (stored.project.is_removing or not has_more):
+                await _remove_kept_secret(client, project, resource.spec.key)
         return Reply(b"", 204)
 
     # --- nodes ---
@@ -432,9 +437,9 @@ class WriteHandlers:
             if stored.spec.name == project:
                 for section in _SECTION_BY_SPEC_TYPE.values():
                     for entry in getattr(stored.spec, section):
-                        self._removed_resource_ids[derive_object_id(section[:-1], entry.name)] = (
-                            None
-                        )
+                        secret = (project, entry.key) if section == "secrets" else None
+                        object_id = derive_object_id(section[:-1], entry.name)
+                        self._removed_resource_ids[object_id] = secret
         while len(self._removed_resource_ids) > _REMEMBERED_REMOVALS_MAX:
             del self._removed_resource_ids[next(iter(self._removed_resource_ids))]
         await client.remove_project(project)
@@ -491,6 +496,13 @@ def _make_partial_project(name: str, entry: _ResourceSpec) -> ProjectSpec:
 
 def _get_project_resources(stored: StoredProject | None, project: str) -> ProjectResources:
     return ProjectResources.from_spec(stored.spec if stored else ProjectSpec(project))
+
+
+async def _remove_kept_secret(client: Client, project: str, key: str) -> None:
+    """Delete a secret of a removed stack."""
+    # A scheduler of wire version 20 keeps none.
+    with contextlib.suppress(NotFound, Unimplemented):
+        await client.remove_kept_secret(project, key)
 
 
 def _check_object_version(target: Route, revision: int) -> None:

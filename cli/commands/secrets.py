@@ -1,7 +1,8 @@
 """Set and list secrets, or rotate the key that encrypts them in etcd.
 
 A value that is set stays in the cluster: `dray up` keeps it wherever the secret's file or variable
-is absent, or still has an earlier value. No command prints it.
+is absent, or still has an earlier value. It outlives `dray down`, until `dray secrets rm`
+removes it. No command prints it.
 
 To rotate the key, run `dray secrets rotate`. When `dray secrets show` reports that nothing needs
 the old key, run `dray secrets rotate --finish`.
@@ -10,6 +11,7 @@ the old key, run `dray secrets rotate --finish`.
 from __future__ import annotations
 
 import argparse
+import contextlib
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -18,11 +20,11 @@ from dray.cli.base.arguments import add_actions, add_format_flag, add_wait_flags
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_project_flags, project_from_flags, resolve_project
-from dray.errors import NotFound
+from dray.errors import NotFound, Unimplemented
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.views import GetProjectResponse
+    from dray.views import GetProjectResponse, StoredSecret
 
 
 EXAMPLES = {
@@ -116,16 +118,29 @@ def _remove_secret(args: argparse.Namespace, context: Context) -> ExitCode:
     project, key = _parse_secret(args, context)
 
     async def remove(client: Client) -> None:
-        spec = (await client.get_project(project, with_environment=False)).spec
-        if spec is None or all(secret.key != key for secret in spec.secrets):
-            raise NotFound(f"project {project} has no secret {key}", hint="see `dray secrets ls`")
-        await client.apply_project(
-            ProjectSpec(project), is_partial=True, removed=[f"secrets.{key}"]
-        )
+        if await _is_deployed_secret(client, project, key):
+            removed = [f"secrets.{key}"]
+            await client.apply_project(ProjectSpec(project), is_partial=True, removed=removed)
+            return
+        try:
+            await client.remove_kept_secret(project, key)
+        except Unimplemented:  # a scheduler of wire version 20 keeps none
+            text = f"project {project} has no secret {key}"
+            raise NotFound(text, hint="see `dray secrets ls`") from None
 
     context.call(remove)
     context.warn(f"{project}/{key} is removed")
     return ExitCode.CONVERGED
+
+
+async def _is_deployed_secret(client: Client, project: str, key: str) -> bool:
+    try:
+        reply = await client.get_project(project, with_environment=False)
+    except NotFound:
+        return False
+    if reply.spec is None or (reply.project and reply.project.is_removing):
+        return False
+    return any(secret.key == key for secret in reply.spec.secrets)
 
 
 def _parse_secret(args: argparse.Namespace, context: Context) -> tuple[str, str]:
@@ -137,9 +152,24 @@ def _list_secrets(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.secrets import SecretsView, list_secrets
 
     project = project_from_flags(args, context)
-    projects = context.call(lambda client: _fetch_projects(client, project))
-    context.print_result(SecretsView(list_secrets(projects), context.unix_s()))
+    projects, kept = context.call(lambda client: _fetch_secrets(client, project))
+    context.print_result(SecretsView(list_secrets(projects, kept), context.unix_s()))
     return ExitCode.CONVERGED
+
+
+async def _fetch_secrets(
+    client: Client, project: str
+) -> tuple[list[GetProjectResponse], list[StoredSecret]]:
+    """Return the deployed projects, and the secrets that are kept outside them."""
+    kept: list[StoredSecret] = []
+    with contextlib.suppress(Unimplemented):  # a scheduler of wire version 20 keeps none
+        kept = [secret for secret in (await client.list_secrets(project)).secrets if secret.is_kept]
+    try:
+        return await _fetch_projects(client, project), kept
+    except NotFound:
+        if not kept:
+            raise
+        return [], kept
 
 
 async def _fetch_projects(client: Client, project: str) -> list[GetProjectResponse]:

@@ -11,7 +11,7 @@ from dray.cli.views.text import format_age, format_timestamp
 
 if TYPE_CHECKING:
     from dray.model import ServiceSpec
-    from dray.views import GetProjectResponse, GetSecretsKeysResponse, SecretsKey
+    from dray.views import GetProjectResponse, GetSecretsKeysResponse, SecretsKey, StoredSecret
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +24,7 @@ class ListedSecret:
         is_external: It is a copy of another project's secret.
         used_by: The services that mount it, or use it as the certificate of a route.
         updated_unix_s: When the project got its current value; 0: unknown.
+        is_kept: It has left its project, and is kept for a deployment that declares it again.
     """
 
     project: str
@@ -32,10 +33,13 @@ class ListedSecret:
     is_external: bool
     used_by: tuple[str, ...]
     updated_unix_s: float
+    is_kept: bool = False
 
 
-def list_secrets(projects: Iterable[GetProjectResponse]) -> list[ListedSecret]:
-    """Return the secrets of projects, in the order of the projects and then by key."""
+def list_secrets(
+    projects: Iterable[GetProjectResponse], kept: Iterable[StoredSecret] = ()
+) -> list[ListedSecret]:
+    """Return the secrets of projects, in their order and by key, and then the kept ones."""
     listed = []
     for reply in projects:
         spec = reply.spec
@@ -56,7 +60,10 @@ def list_secrets(projects: Iterable[GetProjectResponse]) -> list[ListedSecret]:
             )
             for secret in spec.secrets
         ]
-    return listed
+    return listed + [
+        ListedSecret(one.project, one.key, one.name, False, (), one.updated_unix_s, is_kept=True)
+        for one in kept
+    ]
 
 
 def _secret_names_used_by(service: ServiceSpec) -> set[str]:
@@ -79,7 +86,7 @@ class SecretsView:
                 secret.key,
                 f"{secret.name} (external)" if secret.is_external else secret.name,
                 format_age(secret.updated_unix_s, self.now_s),
-                ", ".join(secret.used_by),
+                "(kept, not deployed)" if secret.is_kept else ", ".join(secret.used_by),
             )
             for secret in self.secrets
         )
@@ -100,6 +107,7 @@ class SecretsView:
                 "key": secret.key,
                 "name": secret.name,
                 "is_external": secret.is_external,
+                "is_kept": secret.is_kept,
                 "used_by": list(secret.used_by),
                 "updated": format_timestamp(secret.updated_unix_s) or None,
             }

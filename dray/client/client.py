@@ -595,6 +595,23 @@ class Client(
         request = cluster_pb2.SetSecretRequest(project=project, key=key, content=content)
         return await self._call_write(request, write, views.SetSecretResponse)
 
+    async def list_secrets(
+        self, project: str = "", *, git_remotes: Sequence[str] = ()
+    ) -> views.ListSecretsResponse:
+        """Return the secrets that have a value, also those that are kept after a removal.
+
+        `git_remotes` leaves out the kept secrets of other repositories.
+        """
+        request = cluster_pb2.ListSecretsRequest(project=project, git_remotes=git_remotes)
+        return await self._call(request, views.ListSecretsResponse)
+
+    async def remove_kept_secret(
+        self, project: str, key: str, write: Write = DEFAULT_WRITE
+    ) -> views.RemoveKeptSecretResponse:
+        """Delete a secret that is kept although its project no longer has it."""
+        request = cluster_pb2.RemoveKeptSecretRequest(project=project, key=key)
+        return await self._call_write(request, write, views.RemoveKeptSecretResponse)
+
     async def run_service(
         self,
         project: str,

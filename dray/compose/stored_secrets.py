@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -23,6 +23,11 @@ def find_absent_secrets(loaded: Loaded) -> dict[str, Problem]:
     return {keys[problem.path]: problem for problem in loaded.refusals if problem.path in keys}
 
 
+def lacks_values(loaded: Loaded) -> bool:
+    """Return whether the file or variable of some secret is absent or empty."""
+    return bool(find_absent_secrets(loaded) or _find_empty_secrets(loaded))
+
+
 def list_other_refusals(loaded: Loaded) -> tuple[Problem, ...]:
     """Return the refusals that hold whatever the cluster has."""
     absent = set(find_absent_secrets(loaded).values())
@@ -30,16 +35,23 @@ def list_other_refusals(loaded: Loaded) -> tuple[Problem, ...]:
 
 
 def use_stored_secrets(
-    loaded: Loaded, deployed: ProjectSpec | None, services: Iterable[ServiceSpec]
+    loaded: Loaded,
+    deployed: ProjectSpec | None,
+    services: Iterable[ServiceSpec],
+    filled: Collection[str],
 ) -> tuple[Loaded, tuple[Problem, ...]]:
     """Return the project, refused for each needed secret without a value, and notes on the rest.
 
     Args:
         services: Those that are deployed. A secret that only others use may have no value.
+        filled: The keys of the secrets whose stored value is not empty, also of kept ones.
     """
     absent, project = find_absent_secrets(loaded), loaded.project
-    stored = {secret.key for secret in deployed.secrets if not secret.external} if deployed else ()
+    stored = (
+        {secret.key for secret in deployed.secrets if not secret.external} if deployed else set()
+    )
     needed = list_used_secrets(services)
+    stored |= needed.intersection(filled)
     refusals, notes = list(list_other_refusals(loaded)), []
     for key, problem in absent.items():
         if key in needed and key in stored:
@@ -78,7 +90,7 @@ def _find_empty_secrets(loaded: Loaded) -> dict[str, Problem]:
 def _list_unused_secrets(loaded: Loaded, deployed: ProjectSpec) -> tuple[SecretSpec, ...]:
     """Return the stored secrets that the files declare, and the loader has left out as unused.
 
-    An inactive profile may need them, and an apply without them would delete their values.
+    An inactive profile may need them, and other projects may share them.
     """
     declared: Any = loaded.config.get("secrets") or {}
     kept = {secret.key for secret in loaded.project.secrets}

@@ -18,7 +18,7 @@ from dray.cluster.running_images import RunningImage
 from dray.cluster.tag_pins import ProjectTags, follows_tag
 from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
-from dray.compose.stored_secrets import list_other_refusals, use_stored_secrets
+from dray.compose.stored_secrets import lacks_values, list_other_refusals, use_stored_secrets
 from dray.compose.variables import is_enabled
 from dray.deploy.container_names import list_unused_names
 from dray.deploy.container_notes import list_container_notices
@@ -68,6 +68,7 @@ from dray.errors import (
     InvalidCompose,
     NotFound,
     Unavailable,
+    Unimplemented,
     UsageError,
 )
 from dray.files import DiskFiles
@@ -183,7 +184,7 @@ class Deployment:
             if response.project is not None and not response.project.is_removing:
                 old_source, lasting = response.project.source, response.spec
         self.notices.recall(old_source)
-        self._use_stored_secrets(lasting)
+        await self._use_stored_secrets(client, lasting)
         resolving = resolve_local_mounts(
             client,
             self._output,
@@ -251,9 +252,14 @@ class Deployment:
             client, name, self._rebuilds, self._output.warn, names_new=names_new
         )
 
-    def _use_stored_secrets(self, deployed: ProjectSpec | None) -> None:
-        services = self.select_services().project.services
-        loaded, notes = use_stored_secrets(self.loaded, deployed, services)
+    async def _use_stored_secrets(self, client: Client, deployed: ProjectSpec | None) -> None:
+        services, filled = self.select_services().project.services, set[str]()
+        if lacks_values(self.loaded):
+            name, remotes = self.loaded.project.name, self._source.git_remotes
+            with contextlib.suppress(Unimplemented):  # a scheduler of wire version 20 keeps none
+                listed = await client.list_secrets(name, git_remotes=remotes)
+                filled = {secret.key for secret in listed.secrets}
+        loaded, notes = use_stored_secrets(self.loaded, deployed, services, filled)
         if loaded.refusals:
             raise _build_compose_error(loaded.refusals)
         self.loaded = loaded

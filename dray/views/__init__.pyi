@@ -168,7 +168,9 @@ from .projects import DatabaseLoss as DatabaseLoss
 from .projects import DiffRevisionsResponse as DiffRevisionsResponse
 from .projects import GetConfigResponse as GetConfigResponse
 from .projects import ListRevisionsResponse as ListRevisionsResponse
+from .projects import ListSecretsResponse as ListSecretsResponse
 from .projects import PromoteServiceResponse as PromoteServiceResponse
+from .projects import RemoveKeptSecretResponse as RemoveKeptSecretResponse
 from .projects import RemoveProjectResponse as RemoveProjectResponse
 from .projects import RestartServicesResponse as RestartServicesResponse
 from .projects import RevertProjectResponse as RevertProjectResponse
@@ -176,6 +178,7 @@ from .projects import RevertServiceResponse as RevertServiceResponse
 from .projects import ScaleServicesResponse as ScaleServicesResponse
 from .projects import ServiceSelection as ServiceSelection
 from .projects import SetSecretResponse as SetSecretResponse
+from .projects import StoredSecret as StoredSecret
 from .projects import TearDownProjectResponse as TearDownProjectResponse
 from .protected_volumes import ListProtectedVolumesResponse as ListProtectedVolumesResponse
 from .protected_volumes import ProtectedVolume as ProtectedVolume

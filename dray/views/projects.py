@@ -149,6 +149,52 @@ class SetSecretResponse:
 
 
 @dataclass(frozen=True, slots=True)
+class StoredSecret:
+    """A secret that has a value; never the value.
+
+    Attributes:
+        project: The project that has it, or had it.
+        key: The secret's key under `secrets:`.
+        name: The secret's full name in the cluster.
+        is_kept: The secret has left its project, and is kept for a deployment that declares it
+            again.
+        updated_unix_s: When a kept secret got its value, by the scheduler's clock.
+    """
+
+    project: str
+    key: str
+    name: str = ""
+    is_kept: bool = False
+    updated_unix_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class ListSecretsResponse:
+    """The secrets that have a value, except the copies of other projects' secrets.
+
+    Attributes:
+        header: The response header.
+        secrets: The secrets, by project and key.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    secrets: tuple[StoredSecret, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveKeptSecretResponse:
+    """Confirms the deletion of a kept secret.
+
+    Attributes:
+        header: The response header.
+        is_repeated: The same `request_id` had been carried out before.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    is_repeated: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class ListRevisionsResponse:
     """A service's revision history, newest first.
 

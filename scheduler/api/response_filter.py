@@ -36,6 +36,7 @@ _PROJECT_BY_TYPE: Final[Mapping[str, Callable[[Any], str]]] = {
     "PlannedAction": lambda action: action.slot.project,
     "PendingExplanation": lambda pending: pending.slots[0].project if pending.slots else "",
     "RouteStatus": lambda route: route.service.project,
+    "StoredSecret": lambda secret: secret.project,
     "StoredVolume": lambda volume: volume.project,
     "ProtectedVolume": lambda volume: volume.project,
     "ReplicatedVolume": lambda volume: volume.project,

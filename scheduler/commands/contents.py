@@ -5,9 +5,21 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 
 from dray.errors import NotFound
-from dray.model import ContentKind, ContentRef, ProjectSpec, ServiceKey, StoreRevision
+from dray.model import (
+    ContentKind,
+    ContentRef,
+    ProjectSource,
+    ProjectSpec,
+    ServiceKey,
+    StoreRevision,
+)
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.core.rules.contents import StoredContents
+from dray.scheduler.commands.core.rules.kept_secrets import (
+    describe_foreign_secret,
+    list_kept_secrets,
+    list_own_secrets,
+)
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core import legacy
@@ -48,6 +60,47 @@ class ProjectContentStore:
         return {
             lookup_key: content for lookup_key, content in contents.items() if content is not None
         }
+
+    async def read_kept(
+        self, spec: ProjectSpec, user: str, source: ProjectSource | None, known: StoredContents
+    ) -> tuple[dict[str, ContentRecord], tuple[str, ...]]:
+        """Return the kept secrets that an apply gets back, by key, and warnings about others."""
+        snapshot = self._environment.mirror.snapshot
+        record = snapshot.projects.get(spec.name)
+        source = source or (record.source if record else None)
+        wanted = {
+            secret.stored_key or secret.key
+            for secret in spec.secrets
+            if not secret.external
+            or (
+                secret.name == f"{spec.name}_{secret.key}"
+                and (ContentKind.SECRET, f"name:{secret.name}") not in known
+            )
+        }
+        wanted -= {ref.key for ref in list_own_secrets(record)}
+        restored, foreign = dict[str, ContentRecord](), set[str]()
+        for kept in list_kept_secrets(snapshot, spec.name, user) if wanted else ():
+            key = kept.ref.key
+            if key not in wanted:
+                continue
+            if not kept.is_for_source(source):
+                foreign.add(key)
+            elif (copy := await self._read_and_decrypt(kept.store_key)) and (
+                key not in restored or copy.created_unix_s > restored[key].created_unix_s
+            ):
+                restored[key] = copy
+        unused = sorted(foreign - restored.keys())
+        return restored, tuple(describe_foreign_secret(spec.name, key) for key in unused)
+
+    async def read_encrypted(
+        self, project: str, refs: Iterable[ContentRef]
+    ) -> dict[ContentRef, bytes]:
+        """Return records of a project as they are stored, which needs no key."""
+        values = {}
+        for ref in refs:
+            if item := (await self._environment.store.get(build_store_key(project, ref))).item:
+                values[ref] = item.value
+        return values
 
     async def read_legacy_values(
         self, project: str, known: StoredContents

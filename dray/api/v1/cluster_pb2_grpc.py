@@ -210,6 +210,16 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretResponse.FromString,
                 _registered_method=True)
+        self.ListSecrets = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListSecrets',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSecretsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSecretsResponse.FromString,
+                _registered_method=True)
+        self.RemoveKeptSecret = channel.unary_unary(
+                '/dray.api.v1.ClusterService/RemoveKeptSecret',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveKeptSecretRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveKeptSecretResponse.FromString,
+                _registered_method=True)
         self.RunService = channel.unary_unary(
                 '/dray.api.v1.ClusterService/RunService',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RunServiceRequest.SerializeToString,
@@ -1000,6 +1010,20 @@ class ClusterServiceServicer:
 
     def SetSecret(self, request, context):
         """Stores the value of a project's secret, and updates the services that use it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListSecrets(self, request, context):
+        """Lists the secrets that have a value, also those that are kept after `down`. Since 21.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveKeptSecret(self, request, context):
+        """Deletes a secret that is kept although its project no longer has it. Since 21.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1943,6 +1967,16 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.SetSecret,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretResponse.SerializeToString,
+            ),
+            'ListSecrets': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSecrets,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSecretsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSecretsResponse.SerializeToString,
+            ),
+            'RemoveKeptSecret': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveKeptSecret,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveKeptSecretRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveKeptSecretResponse.SerializeToString,
             ),
             'RunService': grpc.unary_unary_rpc_method_handler(
                     servicer.RunService,
@@ -3431,6 +3465,60 @@ class ClusterService:
             '/dray.api.v1.ClusterService/SetSecret',
             dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSecrets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListSecrets',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListSecretsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListSecretsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveKeptSecret(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RemoveKeptSecret',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveKeptSecretRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveKeptSecretResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -127,6 +127,10 @@ class ClusterServiceStub:
     """
     SetSecret: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetSecretRequest, _cluster_pb2.SetSecretResponse]
     """Stores the value of a project's secret, and updates the services that use it."""
+    ListSecrets: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListSecretsRequest, _cluster_pb2.ListSecretsResponse]
+    """Lists the secrets that have a value, also those that are kept after `down`. Since 21."""
+    RemoveKeptSecret: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveKeptSecretRequest, _cluster_pb2.RemoveKeptSecretResponse]
+    """Deletes a secret that is kept although its project no longer has it. Since 21."""
     RunService: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RunServiceRequest, _cluster_pb2.RunServiceResponse]
     """Runs a job now, or a command in a container like those of a service."""
     StopRun: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.StopRunRequest, _cluster_pb2.StopRunResponse]
@@ -437,6 +441,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """
     SetSecret: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetSecretRequest, _cluster_pb2.SetSecretResponse]  # type: ignore[assignment]
     """Stores the value of a project's secret, and updates the services that use it."""
+    ListSecrets: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListSecretsRequest, _cluster_pb2.ListSecretsResponse]  # type: ignore[assignment]
+    """Lists the secrets that have a value, also those that are kept after `down`. Since 21."""
+    RemoveKeptSecret: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveKeptSecretRequest, _cluster_pb2.RemoveKeptSecretResponse]  # type: ignore[assignment]
+    """Deletes a secret that is kept although its project no longer has it. Since 21."""
     RunService: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RunServiceRequest, _cluster_pb2.RunServiceResponse]  # type: ignore[assignment]
     """Runs a job now, or a command in a container like those of a service."""
     StopRun: _aio.UnaryUnaryMultiCallable[_cluster_pb2.StopRunRequest, _cluster_pb2.StopRunResponse]  # type: ignore[assignment]
@@ -954,6 +962,22 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.SetSecretResponse, _abc.Awaitable[_cluster_pb2.SetSecretResponse]]:
         """Stores the value of a project's secret, and updates the services that use it."""
+
+    @_abc_1.abstractmethod
+    def ListSecrets(
+        self,
+        request: _cluster_pb2.ListSecretsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListSecretsResponse, _abc.Awaitable[_cluster_pb2.ListSecretsResponse]]:
+        """Lists the secrets that have a value, also those that are kept after `down`. Since 21."""
+
+    @_abc_1.abstractmethod
+    def RemoveKeptSecret(
+        self,
+        request: _cluster_pb2.RemoveKeptSecretRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RemoveKeptSecretResponse, _abc.Awaitable[_cluster_pb2.RemoveKeptSecretResponse]]:
+        """Deletes a secret that is kept although its project no longer has it. Since 21."""
 
     @_abc_1.abstractmethod
     def RunService(

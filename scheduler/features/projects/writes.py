@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -15,6 +16,7 @@ from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.errors import DrayError, InvalidRequest, NotLeader, RevisionConflict
 from dray.model import (
     ConfigSpec,
+    ContentKind,
     ContentRef,
     ProjectSource,
     ProjectSpec,
@@ -46,6 +48,10 @@ from dray.scheduler.commands.core.rules.directories import (
     check_directories_stay_mounted,
     check_run_mounts_directories,
     list_unused_directory_warnings,
+)
+from dray.scheduler.commands.core.rules.kept_secrets import (
+    keep_departed_secrets,
+    list_deployed_secrets,
 )
 from dray.scheduler.commands.core.rules.places import (
     list_replaced_directory_warnings,
@@ -82,6 +88,7 @@ from dray.scheduler.state.core.closed_routes import (
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_project, project_spec, services_of
 from dray.scheduler.state.environment import HandlerResult
+from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RunOptions, ServiceSelection, SnapshotProjectResponse
 
@@ -209,9 +216,12 @@ class ProjectWriteHandlers(Handlers):
     ) -> HandlerResult:
         """Store the contents that are new, then the project that refers to them."""
         before = _content_refs_of(self._environment.mirror.snapshot, spec.name)
-        known = await self._contents.read_stored(spec, parse_user_name(request.header.caller))
+        user, source = parse_user_name(request.header.caller), _parse_source(request)
+        own = await self._contents.read_stored(spec, user)
+        kept, foreign = await self._contents.read_kept(spec, user, source, own)
+        known = {**own, **{(ContentKind.SECRET, key): record for key, record in kept.items()}}
         values = choose_secret_values(
-            _with_stored_contents(self._environment.mirror.snapshot, request, spec, known),
+            _with_stored_contents(self._environment.mirror.snapshot, request, spec, known, kept),
             known,
             await self._contents.read_legacy_values(spec.name, known),
             is_set=sets_secrets,
@@ -225,21 +235,17 @@ class ProjectWriteHandlers(Handlers):
             random_bytes=self._environment.random_bytes,
             seal=self._environment.sealer.seal,
             histories=values.histories,
+            restored=kept,
         )
-        wanted = projects.ApplyRequest(
-            values.spec,
-            contents.refs,
-            request.remove_absent_services,
-            request.force_replace,
-            request.is_partial,
-            frozenset(request.removed),
-            source=_parse_source(request),
-            orphans=frozenset(request.orphans),
-            warnings=values.warnings,
-            skip_comparison=request.skip_comparison,
-            rotates_secrets=sets_secrets,
+        warnings = (*values.warnings, *foreign)
+        wanted = _build_apply(
+            request, values.spec, contents.refs, warnings, rotates_secrets=sets_secrets
         )
         stored = {} if request.write.dry_run else await self._contents.write_all(contents.puts)
+
+        def encrypt(ref: ContentRef) -> bytes | None:
+            record = own.get((ref.kind, ref.key))
+            return encode(self._environment.sealer.seal(record)) if record else None
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             is_kept = all(
@@ -252,14 +258,16 @@ class ProjectWriteHandlers(Handlers):
             made = draft_apply(snapshot, wanted, call)
             if not request.resolves_directories:
                 check_directories_stay_mounted(snapshot, made.snapshot_after, spec.name)
-            return made
+            # One whose value another key has taken stays kept under its own key.
+            restored = [kept[secret.key].ref for secret in spec.secrets if secret.key in kept]
+            return keep_departed_secrets(snapshot, made, user, encrypt, request.removed, restored)
 
         taken = await self._snapshot_before_apply(request, spec.name, draft)
         result = await self._app.get(InventoryHandlers).commit_with_existing_data(
             request, _with_data_snapshot(draft, taken.snapshot_id), intent=intent, is_large=is_large
         )
         note = f"`dray revert --with-data` cannot undo this: no snapshot was taken: {taken.problem}"
-        return result.with_warnings((*values.warnings, note) if taken.problem else values.warnings)
+        return result.with_warnings((*warnings, note) if taken.problem else warnings)
 
     async def _snapshot_before_apply(
         self, request: cluster_pb2.ApplyProjectRequest, project: str, draft: DraftMaker
@@ -299,8 +307,7 @@ class ProjectWriteHandlers(Handlers):
                 tasks=tasks,
             )
 
-        is_large = self._needs_thread(request.project)
-        commit = self._writer.commit_or_dry_run(request, draft, is_large=is_large)
+        commit = self._commit_removal(request, draft, is_large=self._needs_thread(request.project))
         return await self._warn_about_routes(request.project, commit)
 
     @Rpc("TearDownProject", Right.DEPLOY, Routing.LEADER)
@@ -317,8 +324,38 @@ class ProjectWriteHandlers(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return tear_down_project(snapshot, nodes, request.project, selection, call, tasks=tasks)
 
-        commit = self._writer.commit_or_dry_run(request, draft, is_large=True)
+        commit = self._commit_removal(request, draft, is_large=True)
         return await self._warn_about_routes(request.project, commit)
+
+    async def _commit_removal(
+        self,
+        request: cluster_pb2.RemoveProjectRequest | cluster_pb2.TearDownProjectRequest,
+        draft_removal: DraftMaker,
+        *,
+        is_large: bool,
+    ) -> HandlerResult:
+        """Commit the removal of a project together with the copies of its secrets."""
+        project = request.project
+
+        async def commit(secrets: list[ContentRef]) -> HandlerResult:
+            values = await self._contents.read_encrypted(project, secrets)
+
+            def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+                made = draft_removal(snapshot, call)
+                if list_deployed_secrets(snapshot, project) != secrets:
+                    raise _ContentsChangedError(
+                        f"concurrent writes are changing the secrets of project {project}",
+                        hint="try again",
+                    )
+                return keep_departed_secrets(snapshot, made, call.user, values.get)
+
+            return await self._writer.commit_or_dry_run(request, draft, is_large=is_large)
+
+        mirror = self._environment.mirror
+        for _ in range(_CONTENT_CONFLICT_ATTEMPTS_MAX - 1):
+            with contextlib.suppress(_ContentsChangedError):  # copy what is there now
+                return await commit(list_deployed_secrets(mirror.snapshot, project))
+        return await commit(list_deployed_secrets(mirror.snapshot, project))
 
     async def _warn_about_routes(
         self, project: str, commit: Awaitable[HandlerResult]
@@ -463,14 +500,38 @@ class ProjectWriteHandlers(Handlers):
         return has_zones or max(len(asked), len(stored)) > _INLINE_SERVICES_MAX
 
 
+def _build_apply(
+    request: cluster_pb2.ApplyProjectRequest,
+    spec: ProjectSpec,
+    contents: tuple[ContentRef, ...],
+    warnings: tuple[str, ...],
+    *,
+    rotates_secrets: bool,
+) -> projects.ApplyRequest:
+    return projects.ApplyRequest(
+        spec,
+        contents,
+        request.remove_absent_services,
+        request.force_replace,
+        request.is_partial,
+        frozenset(request.removed),
+        source=_parse_source(request),
+        orphans=frozenset(request.orphans),
+        warnings=warnings,
+        skip_comparison=request.skip_comparison,
+        rotates_secrets=rotates_secrets,
+    )
+
+
 def _with_stored_contents(
     snapshot: Snapshot,
     request: cluster_pb2.ApplyProjectRequest,
     spec: ProjectSpec,
     known: StoredContents,
+    restored: Collection[str],
 ) -> ProjectSpec:
     """Add the contents that a request refers to, and does not carry."""
-    spec = with_stored_secrets(spec, snapshot.projects.get(spec.name), known)
+    spec = with_stored_secrets(spec, snapshot.projects.get(spec.name), known, restored)
     if request.relabeled_configs or request.relabeled_secrets:
         record = find_project(snapshot, spec.name)
         spec = with_relabeled_entries(spec, _parse_relabeled(request), record.spec, known)

@@ -51,8 +51,9 @@ TABLE = {
     ),
     "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade CheckDrain "
     "GetReboot": READERS,
-    "ListTagPins ListRegistryLogins": f"{READERS} tenant",
+    "ListTagPins ListRegistryLogins ListSecrets": f"{READERS} tenant",
     "SetTagPins": WRITERS,
+    "RemoveKeptSecret": f"{WRITERS} admin-task deployer-task",
     "GetProtection": READERS,
     "ListDnsNames": READERS,
     "AddDnsNames RemoveDnsNames": "admin",

@@ -169,7 +169,7 @@ async def test_an_empty_value_is_refused_by_the_scheduler():
 
 
 async def test_up_keeps_the_value_of_a_secret_that_only_an_inactive_profile_uses(checkout):
-    """It is deleted only when the file no longer declares it."""
+    """It leaves the project only when the file no longer declares it."""
     file = checkout / "compose.yaml"
     async with cluster() as made, made.client() as client:
         secret = SecretSpec("password", "shop_password", content=b"hunter2")

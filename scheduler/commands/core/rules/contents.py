@@ -10,7 +10,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -52,11 +52,17 @@ def without_services_and_contents(spec: ProjectSpec) -> ProjectSpec:
 
 
 def with_stored_secrets(
-    spec: ProjectSpec, project: ProjectRecord | None, known: StoredContents
+    spec: ProjectSpec,
+    project: ProjectRecord | None,
+    known: StoredContents,
+    restored: Collection[str] = (),
 ) -> ProjectSpec:
     """Give each secret with a `stored_key` the value that its project has under that key.
 
     An external secret does not count: its owner could not withdraw a copy.
+
+    Args:
+        restored: The keys of the kept secrets in `known`.
 
     Raises:
         NotFound: The project has none.
@@ -66,7 +72,7 @@ def with_stored_secrets(
     for secret in spec.secrets:
         if not secret.stored_key:
             secrets.append(secret)
-        elif secret.stored_key in own and (
+        elif (secret.stored_key in own or secret.stored_key in restored) and (
             record := known.get((ContentKind.SECRET, secret.stored_key))
         ):
             secrets.append(dataclasses.replace(secret, content=record.content, stored_key=""))
@@ -128,6 +134,7 @@ def plan_contents(
     random_bytes: Callable[[int], bytes],
     seal: Callable[[ContentRecord], ContentRecord] = lambda record: record,
     histories: Mapping[str, bytes] | None = None,
+    restored: Collection[str] = (),
 ) -> ContentsChange:
     """Return what a project refers to.
 
@@ -136,6 +143,7 @@ def plan_contents(
         credentials: By registry; an empty one is forgotten, one that is not named stays.
         seal: Turns a record into the form that is stored.
         histories: The new `ContentRecord.history` of secrets, by key.
+        restored: The keys of the kept secrets in `known`, which the project has yet to store.
 
     Raises:
         InvalidRequest: A registry's name or its credentials are malformed.
@@ -149,7 +157,8 @@ def plan_contents(
         refs.append(ref)
         if ref.kind is ContentKind.SECRET and histories and ref.key in histories:
             record = dataclasses.replace(record, history=histories[ref.key])
-        if known.get((ref.kind, ref.key)) != record:
+        is_restored = ref.kind is ContentKind.SECRET and ref.key in restored
+        if is_restored or known.get((ref.kind, ref.key)) != record:
             key = content_key(spec.name, ref.kind, ref.key, ref.digest)
             puts.append(Put(key, encode(seal(record))))
 

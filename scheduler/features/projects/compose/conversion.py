@@ -32,13 +32,14 @@ _PROBLEMS_LISTED_MAX: Final = 20
 
 def convert_bundle(
     bundle: ComposeBundle,
-    get_deployed: Callable[[str], ProjectSpec],
+    get_deployed: Callable[[str], tuple[ProjectSpec, frozenset[str]]],
     resolver: SecretResolver | None = None,
 ) -> LoadedBundle:
     """Load a bundle. Only `resolver` can reach anything outside it.
 
     Args:
-        get_deployed: Returns the deployed project of a name, without services if it is new.
+        get_deployed: Returns the deployed project of a name, without services if it is new, and
+            the keys of its secrets that have a value.
         resolver: Decrypts SOPS files; None: they are refused.
 
     Raises:
@@ -75,8 +76,8 @@ def convert_bundle(
             hint="name the project, or add `name:` to the Compose file",
             context={"field": "project"},
         )
-    deployed = get_deployed(loaded.project.name)
-    loaded, notes = use_stored_secrets(loaded, deployed, loaded.project.services)
+    deployed, filled = get_deployed(loaded.project.name)
+    loaded, notes = use_stored_secrets(loaded, deployed, loaded.project.services, filled)
     if loaded.refusals:
         raise _build_error(loaded.refusals)
     loaded, shipments = resolve_bundle_mounts(

@@ -26,6 +26,7 @@ from dray.scheduler.access.core.policy.enforcement import find_tenant
 from dray.scheduler.application.feature import Application, Handlers
 from dray.scheduler.application.rpc import CURRENT_CALL, Routing, Rpc
 from dray.scheduler.commands.commit import WriteIntent
+from dray.scheduler.commands.core.rules.kept_secrets import list_filled_keys
 from dray.scheduler.commands.writer import request_id_of
 from dray.scheduler.features.cluster.nodes import NodeHandlers
 from dray.scheduler.features.images.feature import ImageHandlers
@@ -87,10 +88,11 @@ class ComposeDeployer(Handlers):
             DrayError: The files have errors or exceed a limit, or `authorize` refused.
         """
 
-        def get_deployed(name: str) -> ProjectSpec:
+        def get_deployed(name: str) -> tuple[ProjectSpec, frozenset[str]]:
             authorize(name)
             snapshot = self._environment.mirror.snapshot
-            return project_spec(snapshot, name) if name in snapshot.projects else ProjectSpec(name)
+            spec = project_spec(snapshot, name) if name in snapshot.projects else ProjectSpec(name)
+            return spec, list_filled_keys(snapshot, name, parse_user_name(caller))
 
         snapshot = self._environment.mirror.snapshot
         pins = (pin for pin in snapshot.volume_pins.values() if not pin.is_removed)

@@ -62,7 +62,10 @@ class BundleLoader:
         self._locks_by_caller = WeakValueDictionary[str, asyncio.Lock]()
 
     async def load(
-        self, bundle: ComposeBundle, caller: str, get_deployed: Callable[[str], ProjectSpec]
+        self,
+        bundle: ComposeBundle,
+        caller: str,
+        get_deployed: Callable[[str], tuple[ProjectSpec, frozenset[str]]],
     ) -> LoadedBundle:
         """Run `convert_bundle` in a worker; cancellation kills it.
 

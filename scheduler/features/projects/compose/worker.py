@@ -60,9 +60,9 @@ def _serve(bundle: ComposeBundle) -> None:
     raise build_limit_error(f"{MEMORY_BYTES_MAX // 2**20} MiB of memory to load")
 
 
-def _fetch_deployed(name: str) -> ProjectSpec:
+def _fetch_deployed(name: str) -> tuple[ProjectSpec, frozenset[str]]:
     _write_message(name)
-    deployed: ProjectSpec = _read_message()
+    deployed: tuple[ProjectSpec, frozenset[str]] = _read_message()
     return deployed
 
 

@@ -125,7 +125,7 @@ def test_a_task_may_call_only_the_write_rpcs_that_the_docker_api_needs():
     task = log_in(Role.ADMIN, task_access=Access(is_read_only=False))
     assert list_allowed(task) == reads | {
         *("ApplyProject", "ApplyLargeProject", "RemoveProject", "GetConfig"),
-        *("ScaleServices", "RevertService", "UpdateNode", "RemoveNode"),
+        *("ScaleServices", "RevertService", "UpdateNode", "RemoveNode", "RemoveKeptSecret"),
     }
     assert list_allowed(replace(task, task_access=Access(is_read_only=True))) == reads
     assert list_allowed(replace(task, user=User("", Role.ADMIN))) == reads

@@ -18,7 +18,7 @@ def convert(files, deployed=None, **options):
     """Return the loaded bundle of files that are given as text by path."""
     listed = [ProjectFile(path, text.encode()) for path, text in files.items()]
     return convert_bundle(
-        ComposeBundle(listed, **options), lambda name: deployed or ProjectSpec(name)
+        ComposeBundle(listed, **options), lambda name: (deployed or ProjectSpec(name), frozenset())
     )
 
 
