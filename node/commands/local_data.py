@@ -20,7 +20,7 @@ from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_PROJECT,
 )
 from dray.node.runtime.interface import Runtime
-from dray.node.session.reports import has_files
+from dray.node.volumes.inventory.written_files import has_files
 from dray.node.volumes.pool.pool import POOL_DIRECTORY, Pool
 from dray.node.volumes.pool.runtime import PoolRuntime
 

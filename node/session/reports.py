@@ -10,11 +10,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import math
-import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Final, Protocol
 
 from dray.clock import Clock, sleep_in_step
@@ -57,6 +54,7 @@ from dray.node.system.faults import FaultRegistry
 from dray.node.system.signals import wait_at_most
 from dray.node.volumes.inventory.files import has_lasting_database
 from dray.node.volumes.inventory.inspector import DataInspector
+from dray.node.volumes.inventory.written_files import has_files
 from dray.node.volumes.pool.runtime import list_host_paths, list_unreadable_volumes
 from dray.utils.concurrency import wait_for_first
 from dray.views import Orphan, SecondServer
@@ -76,9 +74,7 @@ SendToLeader = Callable[[Up], Awaitable[None]]
 """Sends one message to the leader."""
 ReportLoop = Callable[[SendToLeader], Coroutine[None, None, None]]
 
-ENTRIES_MAX: Final = 256  # a volume with more entries than this counts as having data
 FILES_PER_POLL: Final = 8  # so many of the image's files in a volume are checked for an edit
-IMAGE_COPY_MAX_S: Final = 60.0  # files that arrive in a new volume later than this count as data
 
 
 class UsageSource(Protocol):
@@ -336,56 +332,6 @@ def _to_node_volume(volume: Volume) -> NodeVolume:
         read_last_used_unix_s(volume),
         is_adopted=is_adopted(volume),
         is_releasable=is_releasable(volume),
-    )
-
-
-def has_files(
-    directory: str, used_unix_s: float = 0.0, unchanged: dict[str, int] | None = None
-) -> bool:
-    """Return False only if a volume has no regular file other than those of its image; blocks.
-
-    Args:
-        used_unix_s: When a container with it last started or exited; 0: none has.
-        unchanged: The inodes of the image's files that need no check, by path. Others are added.
-    """
-    unchanged = {} if unchanged is None else unchanged
-    pending, count, files = [directory], 0, []
-    try:
-        while pending:
-            with os.scandir(pending.pop()) as entries:
-                for entry in entries:
-                    count += 1
-                    if count > ENTRIES_MAX:
-                        return True
-                    if unchanged.get(entry.path) == entry.inode():
-                        continue
-                    if entry.is_file(follow_symlinks=False):
-                        files.append(entry)
-                    elif entry.is_dir(follow_symlinks=False):
-                        pending.append(entry.path)
-        if files and not _are_from_image(files, directory, used_unix_s):
-            return True
-    except OSError:  # in doubt, it has files
-        return True
-    unchanged.update((file.path, file.inode()) for file in files)
-    return False
-
-
-def _are_from_image(files: Iterable[os.DirEntry[str]], directory: str, used_unix_s: float) -> bool:
-    """Return whether Docker has copied all files from the image, and nothing has changed them.
-
-    Such a file keeps its old modification time, but arrives after the creation of the volume and
-    before the start of the container.
-    """
-    root, name = os.path.split(directory)
-    if name != "_data":  # not the engine's own directory, so its creation time is unknown
-        return False
-    created_unix_s = Path(root).stat().st_mtime
-    copied_by_unix_s = min(created_unix_s + IMAGE_COPY_MAX_S, used_unix_s or math.inf)
-    statuses = (file.stat(follow_symlinks=False) for file in files)
-    return all(
-        status.st_mtime < created_unix_s <= status.st_ctime <= copied_by_unix_s
-        for status in statuses
     )
 
 

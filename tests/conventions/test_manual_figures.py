@@ -195,7 +195,7 @@ guides/volumes | `dray up` retries for {time} | client.channels.ClientLimits.cal
 guides/volumes | existing data covers {count} nodes | scheduler.features.volumes.handlers.inventory.NODES_MAX
 guides/volumes | and {count} files of each volume | node.volumes.inventory.files.ENTRIES_MAX
 guides/volumes | it needs is silent for {time_words} | scheduler.features.volumes.core.operations.NODE_TIMEOUT_S
-guides/volumes | more than {count} files and directories | node.session.reports.ENTRIES_MAX
+guides/volumes | more than {count} files and directories | node.volumes.inventory.written_files.ENTRIES_MAX
 guides/volumes | first new file within about {word} seconds | node.session.reports.EMPTY_VOLUME_POLL_INTERVAL_S
 guides/volumes | the image's files within {time_words} | node.session.reports.VOLUME_REPORT_INTERVAL_S
 guides/volumes | and another {time}. It then | scheduler.planning.reconcile.data.volumes.VOLUME_LOSS_GRACE_S

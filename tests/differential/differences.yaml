@@ -189,7 +189,7 @@ volumes-of-one-service-stay:
 anonymous-volumes-survive-down:
   scope: commands
   compose: "`up` after `down` creates new anonymous volumes"
-  dray: "[reuses them](../guides/volumes.md#anonymous-volumes)"
+  dray: "[reuses those that a container has written to](../guides/volumes.md#anonymous-volumes)"
   reason: a database without a named volume would start empty
   says: reuses the anonymous volumes
 replicas-imply-restart:

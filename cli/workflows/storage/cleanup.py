@@ -90,7 +90,8 @@ async def note_kept_anonymous_volumes(
     if owners:
         warn(
             "note: the next `dray up` reuses the anonymous volumes of "
-            f"{join_truncated(sorted(owners), _NAMES_SHOWN_MAX)}; `dray volume rm` removes one"
+            f"{join_truncated(sorted(owners), _NAMES_SHOWN_MAX)} if they were written to; "
+            "`dray volume rm` removes one"
         )
 
 

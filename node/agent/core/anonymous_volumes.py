@@ -18,9 +18,11 @@ from dray.model import ContainerSpec, Mount, MountKind, VolumeSpec, string_map
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
+    LABEL_VOLUME_FIRST_USED,
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_LAST_USED,
     LABEL_VOLUME_PROJECT,
+    read_first_used_unix_s,
     read_last_used_unix_s,
 )
 from dray.node.runtime.interface import (
@@ -93,6 +95,15 @@ def find_inherited_volume(work: AttemptSpec, target: str, volumes: Iterable[Volu
     return candidates[-1].name if candidates else ""
 
 
+def find_filled_unix_s(volume: Volume, *, is_pinned: bool) -> float:
+    """Return a time by which Docker had copied an image's files into a volume; 0: unknown.
+
+    A volume without a first use may have been moved or restored if it is pinned, and its files
+    would then look like those of an image.
+    """
+    return read_first_used_unix_s(volume) or (0.0 if is_pinned else read_last_used_unix_s(volume))
+
+
 def build_anonymous_volume_request(work: AttemptSpec, target: str) -> VolumeRequest:
     """Return the volume to create for a path. A repeated step gets the same name."""
     slot = work.task.slot
@@ -134,8 +145,11 @@ def build_last_used_labels(
         work: The container's attempt; None: unknown.
     """
     assert container.identity is not None, container
-    if known is not None and _parse_volume_key(known) is not None:
+    if known is not None and (key := _parse_volume_key(known)) is not None:
         labels = dict(known.labels)
+        is_creator = container.identity.task_id.startswith(key.task_id_prefix)
+        if is_creator and container.started_unix_s and not read_last_used_unix_s(known):
+            labels[LABEL_VOLUME_FIRST_USED] = repr(container.started_unix_s)
     elif mount.is_anonymous or (work is not None and _is_inherited(mount, work)):
         # Docker created it for an earlier release. Its labels are replaced in two steps, so an
         # interruption can remove them after a later container has mounted it by name.

@@ -1,14 +1,17 @@
 """Keeps the anonymous volumes of a slot, and hands them to the slot's next container.
 
 The node creates them as labelled volumes, so Docker does not remove them with a container. Labels
-are the only state: they name the slot, the path, and when a container last started or exited.
+are the only stored state: they name the slot, the path, and when containers started or exited.
 A volume that the leader has pinned takes precedence, since it may have come from another node.
+A task that replaces none on this node, as after `dray down`, inherits only a written volume,
+because an unwritten one would hide the files of its image.
 Jobs and standalone Swarm services are left to Docker (`AttemptSpec.has_task_scoped_volumes`).
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
@@ -20,6 +23,7 @@ from dray.node.agent.core.anonymous_volumes import (
     build_anonymous_volume_request,
     build_last_used_labels,
     describe_dropped_volume,
+    find_filled_unix_s,
     find_inherited_volume,
     list_anonymous_mount_paths,
     list_pinned_volumes,
@@ -33,7 +37,8 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.images import TaskImageProvider
 from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.runtime.failures import EngineFailed
-from dray.node.runtime.interface import Container, RefusalKind, Refused, Runtime
+from dray.node.runtime.interface import Container, RefusalKind, Refused, Runtime, Volume
+from dray.node.volumes.inventory.written_files import has_files
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
 INSPECT_CACHE_MAX_AGE_S: Final = 5.0  # the mounts of a container never change
@@ -66,6 +71,7 @@ class AnonymousVolumeManager:
         self._list_slot_tasks = tasks_of
         self._on_volume_changed = changed
         self._volumes_by_task: dict[TaskId, TaskVolumes] = {}
+        self._successors: set[TaskId] = set()  # they were assigned while their slot had a task
         self._lock = asyncio.Lock()  # two tasks of a slot must not choose the same volume
 
     async def ensure_volumes(
@@ -132,11 +138,23 @@ class AnonymousVolumeManager:
                     await self._label_volumes(container)
         volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, work.cluster_id))
         names, remark, pinned = {}, "", list_pinned_volumes(work)
+        by_name = {volume.name: volume for volume in volumes}
+        # Revisions begin at 1 again after `down`, which a node that was away has not seen.
+        is_update = work.spec_entry.service_revision > 1 and (
+            bool(others) or work.task.task_id in self._successors
+        )
         for target in targets:
-            if target in pinned:  # it was checked, or created, with the named volumes
-                names[target] = pinned[target].name
-                continue
             name = find_inherited_volume(work, target, volumes)
+            if target in pinned:  # it was checked, or created, with the named volumes
+                # A large volume is pinned without a look at its files.
+                pin = pinned[target].name
+                is_in_use = is_update and name == pin
+                if is_in_use or not await self._is_unwritten(by_name.get(pin), is_pinned=True):
+                    names[target] = pin
+                    continue
+                name = "" if name == pin else name
+            if not is_update and await self._is_unwritten(by_name.get(name), is_pinned=False):
+                name = ""
             if not name or writers:
                 request = build_anonymous_volume_request(work, target)
                 if (refused := await self._runtime.ensure_volume(request)) is not None:
@@ -146,6 +164,18 @@ class AnonymousVolumeManager:
                 name = request.name
             names[target] = name
         return TaskVolumes(names, remark)
+
+    async def _is_unwritten(self, volume: Volume | None, *, is_pinned: bool) -> bool:
+        """Return whether a volume is known to have only the unchanged files of an image."""
+        if volume is None or not (filled_unix_s := find_filled_unix_s(volume, is_pinned=is_pinned)):
+            return False
+        try:
+            directory = await self._runtime.find_volume_directory(volume.name)
+        except DrayError:  # in doubt, it has data
+            return False
+        return bool(directory) and not await asyncio.to_thread(
+            has_files, directory, filled_unix_s, entries_max=math.inf
+        )
 
     async def record_volume_use(self, work: AttemptSpec, container_id: str) -> None:
         """Label the volumes of a task's container, which an earlier daemon may have created."""
@@ -203,6 +233,8 @@ class AnonymousVolumeManager:
                 self._on_volume_changed()
         return names
 
-    def forget_task(self, task_id: TaskId) -> None:
+    def forget_task(self, task_id: TaskId, slot: SlotKey) -> None:
         """Forget a task; its volumes stay."""
+        self._successors.update(s.task_id for s in self._list_slot_tasks(slot) if s.is_wanted)
+        self._successors.discard(task_id)
         self._volumes_by_task.pop(task_id, None)

@@ -948,7 +948,7 @@ class TaskStepExecutor:
             if not explain_foreign_container(container, known=(state.container_id,)):
                 await self._remove_container(container)
         self._start_refusals.pop(state.task_id, None)
-        self._anonymous_volumes.forget_task(state.task_id)
+        self._anonymous_volumes.forget_task(state.task_id, state.slot)
         self.attach_gate.forget_task(state.task_id)
         await self._network.release_addresses(state.task_id)
         await self._contents.remove_task_files(state.task_id)

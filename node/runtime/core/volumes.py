@@ -28,6 +28,7 @@ LABEL_VOLUME_KEY: Final = "dray.volume"
 LABEL_VOLUME_ADOPTED: Final = "dray.adopted"  # the project did not create its data
 ADOPTED_COPY: Final = "copy"  # its value on a volume that was created with it, and cannot lose it
 LABEL_VOLUME_IN_PLACE: Final = "dray.in-place"  # the host's directory that is its data
+LABEL_VOLUME_FIRST_USED: Final = "dray.first-used"  # of anonymous volumes; Unix seconds
 LABEL_VOLUME_LAST_USED: Final = "dray.last-used"  # of anonymous volumes; Unix seconds
 
 _LABEL_STACK: Final = "com.docker.stack.namespace"
@@ -190,8 +191,17 @@ def is_releasable(volume: Volume) -> bool:
 
 def read_last_used_unix_s(volume: Volume) -> float:
     """Return when a container with an anonymous volume last started or exited; 0: none has."""
+    return _read_time_label(volume, LABEL_VOLUME_LAST_USED)
+
+
+def read_first_used_unix_s(volume: Volume) -> float:
+    """Return when the container started that an anonymous volume was created for; 0: unknown."""
+    return _read_time_label(volume, LABEL_VOLUME_FIRST_USED)
+
+
+def _read_time_label(volume: Volume, label: str) -> float:
     try:
-        return float(dict(volume.labels).get(LABEL_VOLUME_LAST_USED, 0))
+        return float(dict(volume.labels).get(label, 0))
     except ValueError:
         return 0.0
 

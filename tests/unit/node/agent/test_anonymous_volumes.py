@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
+import os
+import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -21,6 +24,7 @@ from dray.model import (
 from dray.node.agent.core.anonymous_volumes import list_anonymous_mount_paths
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.runtime.interface import ContainerNetwork
+from dray.node.volumes.inventory.written_files import ENTRIES_MAX
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 from tests.support.clusters.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry
 from tests.support.fakes.engine import FakeEngine, FakeProgram
@@ -78,6 +82,58 @@ async def test_the_next_task_of_a_slot_inherits_its_volumes(node):
         await node.assign(in_slot_1(3), entries=entries)
         assert await node.volumes(3) == first
     assert len(node.engine.volumes) == 4
+
+
+async def fill_from_image(node, directory, name):
+    """Give a volume many files, as Docker does before the first start; return its directory."""
+    data = directory / name / "_data"
+
+    def fill():
+        data.mkdir(parents=True)
+        for number in range(ENTRIES_MAX + 1):
+            (data / f"{number}.js").touch()
+            os.utime(data / f"{number}.js", (1, 1))
+
+    await asyncio.to_thread(fill)
+    node.engine.volume_directories[name] = str(data)
+    labels = dict(node.engine.volume_labels[name])
+    assert "dray.first-used" in labels
+    labels["dray.first-used"] = repr(time.time() + 1)  # the engine's clock is not that of files
+    node.engine.volume_labels[name] = tuple(sorted(labels.items()))
+    return data
+
+
+@pytest.mark.parametrize("is_pinned", [False, True])
+@pytest.mark.parametrize("is_written", [False, True])
+async def test_after_a_removal_only_a_written_volume_is_inherited(
+    node, tmp_path, is_written, is_pinned
+):
+    """An unwritten one would hide the code of a new image. It is not deleted."""
+    async with node.daemon():
+        await node.assign(a_task(1))
+        old = (await node.volumes(1))["/data"]
+        await node.stop_all(1)
+        data = await fill_from_image(node, tmp_path, old)
+        if is_written:
+            await asyncio.to_thread((data / "7.js").write_text, "edited")
+        pinned = VolumeSpec(f"{a_task(1).slot.service}.1.abcdef@/data", old)
+        parts = ProjectParts("shop", volumes=(pinned,) if is_pinned else ())
+        await node.assign(in_slot_1(NEXT), parts=parts)
+        assert ((await node.volumes(NEXT))["/data"] == old) == is_written
+    assert old in node.engine.volumes
+
+
+async def test_an_update_inherits_an_unwritten_volume(node, tmp_path):
+    """As under Compose."""
+    async with node.daemon():
+        await node.assign(a_task(1))
+        old = await node.volumes(1)
+        await node.assign(replace(a_task(1), stop=True))
+        await node.reached(AttemptState.STOPPED, 1)
+        await fill_from_image(node, tmp_path, old["/data"])
+        entries = (replace(an_entry(), service_revision=2),)
+        await node.assign(replace(in_slot_1(NEXT), service_revision=2), entries=entries)
+        assert await node.volumes(NEXT) == old
 
 
 async def test_a_pinned_volume_takes_precedence_for_its_own_slot_only(node):

@@ -15,7 +15,9 @@ from dray.model import AttemptState
 from dray.node.agent.core.task import TaskState
 from dray.node.runtime.interface import MountedVolume
 from dray.node.session import reports
-from dray.node.session.reports import ENTRIES_MAX, AnonymousVolumeInspector, has_files
+from dray.node.session.reports import AnonymousVolumeInspector
+from dray.node.volumes.inventory import written_files
+from dray.node.volumes.inventory.written_files import ENTRIES_MAX, has_files
 from tests.support.builders import a_slot, task_id
 
 VOLUMES = (NodeVolume("shop", "db.1.abcdef@/data", "old"), NodeVolume("shop", "data", "named"))
@@ -104,7 +106,8 @@ def test_a_poll_checks_new_files_and_a_few_of_the_image(tmp_path, monkeypatch, n
         os.utime(volume / str(number), (1, 1))
     inspector = build_inspector(volume)
     assert asyncio.run(inspector.list_dispensable(VOLUMES)) == {"old"}
-    monkeypatch.setattr(reports, "_are_from_image", check := Mock(wraps=reports._are_from_image))
+    check = Mock(wraps=written_files._are_from_image)
+    monkeypatch.setattr(written_files, "_are_from_image", check)
     assert not asyncio.run(inspector.has_new_files())
     assert len(check.call_args.args[0]) == reports.FILES_PER_POLL
     (volume / name).write_text("written")
