@@ -10,6 +10,9 @@ from dray.compose.types import Loaded, Problem, format_key_path
 from dray.model import ProjectSpec, SecretSpec, ServiceSpec
 
 _KEPT_HINT: Final = "the value in the cluster is kept"
+_EMPTIED_HINT: Final = (
+    "the cluster has a value for it; give it a new one, or remove the file or variable to keep that"
+)
 
 
 def find_absent_secrets(loaded: Loaded) -> dict[str, Problem]:
@@ -42,6 +45,8 @@ def use_stored_secrets(
 ) -> tuple[Loaded, tuple[Problem, ...]]:
     """Return the project, refused for each needed secret without a value, and notes on the rest.
 
+    An emptied secret is refused too: the user may mean to withdraw its value, or may only lack it.
+
     Args:
         services: Those that are deployed. A secret that only others use may have no value.
         filled: The keys of the secrets whose stored value is not empty, also of kept ones.
@@ -60,7 +65,11 @@ def use_stored_secrets(
             store = f"or store it with `dray secrets set {project.name}/{key}`"
             refusals.append(replace(problem, hint=f"{problem.hint}; {store}"))
     empty = _find_empty_secrets(loaded)
-    notes += (replace(n, hint=_KEPT_HINT if key in stored else "") for key, n in empty.items())
+    for key, problem in empty.items():
+        if key in needed and key in filled:
+            refusals.append(replace(problem, hint=_EMPTIED_HINT))
+        else:
+            notes.append(replace(problem, hint=_KEPT_HINT if key in stored else ""))
     secrets = tuple(
         replace(secret, stored_key=secret.key)
         if secret.key in empty and secret.key in stored
@@ -75,7 +84,7 @@ def use_stored_secrets(
 
 
 def _find_empty_secrets(loaded: Loaded) -> dict[str, Problem]:
-    """Return a note for each empty variable or file: those stand in for secrets that one lacks."""
+    """Return a problem for each empty variable or file, by the secret's key."""
     declared: Any = loaded.config.get("secrets") or {}
     notes = {}
     for secret in loaded.project.secrets:

@@ -60,13 +60,16 @@ async def test_up_without_the_secrets_file_keeps_the_stored_value_and_replaces_n
         assert await read_password(made) == b"hunter2"
 
 
-async def test_an_empty_placeholder_file_keeps_the_stored_value(checkout):
-    """Compose needs the file to exist, so teammates create it."""
+async def test_an_emptied_secret_is_refused_while_the_cluster_has_a_value(checkout):
+    """Its old value must neither stay in use unnoticed, nor be lost."""
     await asyncio.to_thread((checkout / "password.txt").touch)
     async with cluster() as made, made.client() as client:
+        for _ in range(2):
+            assert (await run_command(made, "up", "-d"))[0] == 0
         await client.set_secret("shop", "password", b"hunter2")
         status, _, err = await run_command(made, "up", "-d")
-        assert (status, "the value in the cluster is kept" in err) == (0, True)
+        assert (status, "the file" in err and "is empty" in err) == (1, True)
+        assert (await run_command(made, "up", "-d", "worker"))[0] == 0
         assert await read_password(made) == b"hunter2"
 
 
@@ -215,6 +218,9 @@ async def test_an_empty_variable_does_not_replace_a_stored_value():
     """A pipeline gets one for each secret that its repository lacks."""
     files = {"compose.yaml": COMPOSE.replace("file: password.txt", "environment: PASSWORD")}
     async with cluster() as made, made.client() as client:
-        for value, stored in (("", b""), ("hunter2", b"hunter2"), ("", b"hunter2")):
+        for value in ("", "hunter2"):
             await client.apply_compose(files, variables={"PASSWORD": value})
-            assert await read_password(made) == stored
+            assert await read_password(made) == value.encode()
+        with pytest.raises(InvalidRequest, match="the variable PASSWORD is empty"):
+            await client.apply_compose(files, variables={"PASSWORD": ""})
+        assert await read_password(made) == b"hunter2"
