@@ -264,7 +264,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
             return ExitCode.REFUSED
         if deployment.may_pause:
             connection.disconnect()
-        if source_change and not _confirm_source_change(args, context, source_change):
+        if source_change and not _confirm_source_change(args, context, deployment, source_change):
             context.warn("nothing was changed; `-p NAME` deploys the files as another project")
             return ExitCode.REFUSED
         if deployment.loaded.declared_services and not deployment.loaded.project.services:
@@ -299,13 +299,23 @@ def _add_restart_files(deployment: Deployment) -> None:
     deployment.loaded = replace(loaded, project=project)
 
 
-def _confirm_source_change(args: argparse.Namespace, context: Context, change: str) -> bool:
-    """Return whether to replace a project that came from other files; only a terminal is asked."""
+def _confirm_source_change(
+    args: argparse.Namespace, context: Context, deployment: Deployment, change: str
+) -> bool:
+    """Return whether to replace a project that came from other files.
+
+    Raises:
+        FailedPrecondition: There is no terminal, and nothing says that this is meant.
+    """
     from dray.cli.terminal.confirm import ask_yes_no
 
     context.warn(f"warning: {change}")
-    is_terminal = sys.stdin.isatty() and context.err.isatty()
-    return args.yes or args.dry_run or not is_terminal or ask_yes_no(context, "Replace it?")
+    if args.yes or args.dry_run:
+        return True
+    if sys.stdin.isatty() and context.err.isatty():
+        return ask_yes_no(context, "Replace it?")
+    deployment.refuse_unmeant_replacement()
+    return True
 
 
 async def _renew_volumes(

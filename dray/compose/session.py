@@ -72,6 +72,7 @@ class LoadSession:
         home: The user's home directory.
         malformed_env_fallback: The environment if the project's `.env` is malformed.
         project_name: The project's name, once it is known.
+        is_named_by_directory: No flag, variable or `name:` gives that name.
         job_names: Names of the services that files have under `jobs:`.
         env_warnings: Unset variables in env files, and a `$PWD` that suggests another name.
         redactor: Knows where confidential values were used.
@@ -102,6 +103,7 @@ class LoadSession:
         self.contents_from_variables: dict[KeyPath, bytes] = {}
         self.home = dict(request.environment).get("HOME") or FALLBACK_HOME
         self.project_name = ""
+        self.is_named_by_directory = False
         self.job_names: set[str] = set()
         self.malformed_env_fallback: MalformedEnvFallback | None = None
         self.local_sources: set[str] = set()

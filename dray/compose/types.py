@@ -204,6 +204,7 @@ class Loaded:
         declared_services: All services of the files, also those of inactive profiles.
         compose_variables: The `COMPOSE_*` variables, also those of env files.
         default_platform: `DOCKER_DEFAULT_PLATFORM`, also from an env file.
+        is_named_by_directory: No flag, variable or `name:` gives the project's name.
     """
 
     project: ProjectSpec
@@ -219,6 +220,7 @@ class Loaded:
     declared_services: frozenset[str] = frozenset()
     compose_variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     default_platform: str = ""
+    is_named_by_directory: bool = False
 
     def list_orphans(self, deployed: ProjectSpec | None) -> tuple[str, ...]:
         """Return the services of the deployed project that the files do not have."""

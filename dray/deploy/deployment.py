@@ -53,7 +53,12 @@ from dray.deploy.recreation import (
 )
 from dray.deploy.removed import retry_after_removal
 from dray.deploy.rollout.exits import has_ended, list_ended_services
-from dray.deploy.source import build_source, describe_source_change, inherit_remotes
+from dray.deploy.source import (
+    build_source,
+    describe_source_change,
+    inherit_remotes,
+    is_from_elsewhere,
+)
 from dray.deploy.volume_checks import (
     check_existing_compose_volumes,
     check_protection,
@@ -154,6 +159,7 @@ class Deployment:
         )
         self._deployed: ProjectSpec | None = None
         self._source_change = ""
+        self._is_from_elsewhere = False
         self._built_images: dict[str, LocalImage] = {}  # by reference
         self._moved_tags: dict[str, str] = {}  # their new digests
         self._rebuilds: list[Rebuild] = []
@@ -228,8 +234,28 @@ class Deployment:
         kept = (item for item in self._rebuilds if item.service not in self._recreated)
         self.notices.add(describe_rebuilds(kept))
         self._source_change = describe_source_change(name, old_source, self._source)
+        self._is_from_elsewhere = is_from_elsewhere(old_source, self._source)
         self._source = inherit_remotes(old_source, self._source)
         return self._source_change
+
+    def refuse_unmeant_replacement(self) -> None:
+        """Refuse to replace a project from other files, if only its directory names it.
+
+        Call it after `prepare`, if no user can be asked.
+
+        Raises:
+            FailedPrecondition: The directory may have that name by chance.
+        """
+        # Scripts for Compose deploy one project from changing sets of files.
+        is_other = self._is_from_elsewhere or (
+            bool(self._source_change) and not self._options.has_compose_meaning
+        )
+        if is_other and self.loaded.is_named_by_directory and not self._options.dry_run:
+            name = self.loaded.project.name
+            raise FailedPrecondition(
+                f"nothing was changed: only the directory says that these files are project {name}",
+                hint=f"to replace it, add `-p {name}`, or `name: {name}` to the file",
+            )
 
     async def _find_rebuilds(self, client: Client) -> list[Rebuild]:
         """Return the services whose tag was built anew on their node."""

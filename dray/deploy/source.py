@@ -98,6 +98,14 @@ def describe_source_change(project: str, old: ProjectSource | None, new: Project
     return f"project {project} was deployed from {before}, not from {now}"
 
 
+def is_from_elsewhere(old: ProjectSource | None, new: ProjectSource) -> bool:
+    """Return whether two sources differ in their repository or directory, and not only in files."""
+    if old is None:
+        return False
+    same_files = replace(new, files=old.files, env_files=old.env_files)
+    return bool(describe_source_change("", old, same_files))
+
+
 def _are_same_files(old: tuple[str, ...], new: tuple[str, ...]) -> bool:
     def is_shortened(short: str, full: str) -> bool:
         return short.startswith("…/") and full.startswith("../") and full.endswith(short[1:])

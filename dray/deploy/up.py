@@ -69,6 +69,7 @@ async def deploy_project(
     )
     if source_change := await deployment.prepare(client):
         output.warn(source_change)
+        deployment.refuse_unmeant_replacement()
     await asyncio.to_thread(deployment.build_images)
     build_output_length = unshown.tell()
     try:

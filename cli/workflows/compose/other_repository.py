@@ -32,7 +32,8 @@ async def confirm_repository(
     """Warn if another repository has deployed the project, and ask on a terminal.
 
     Raises:
-        FailedPrecondition: The user declined, or nobody can be asked before volumes are deleted.
+        FailedPrecondition: The user declined, or there is no terminal. Then `name:` in the file
+            says that the project is meant, except for the deletion of volumes.
     """
     if "canonical" not in args or args.canonical.config["name"] != project:
         return  # the user has named the project
@@ -48,7 +49,8 @@ async def confirm_repository(
     text = f"project {project} was deployed from {there[0]}, not from {here[0]}"
     context.warn(f"warning: {''.join(c if c.isprintable() else '?' for c in text)}")
     is_terminal = sys.stdin.isatty() and context.err.isatty()
-    may_continue = ask_yes_no(context, "Continue?") if is_terminal else not deletes_volumes
+    is_meant = not (deletes_volumes or args.canonical.is_named_by_directory)
+    may_continue = ask_yes_no(context, "Continue?") if is_terminal else is_meant
     if not may_continue:
         raise FailedPrecondition(
             "nothing was changed", hint=f"if you mean that project, add `-p {project}`"

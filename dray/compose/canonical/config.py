@@ -70,6 +70,7 @@ class CanonicalProject:
         has_encrypted_variables: Whether an env file was encrypted.
         profiles: The profiles that services name, active or not.
         directory: The project directory.
+        is_named_by_directory: No flag, variable or `name:` gives the project's name.
     """
 
     config: dict[str, Any]
@@ -86,6 +87,7 @@ class CanonicalProject:
     read_failures: Mapping[KeyPath, tuple[str, str]] = field(default_factory=dict)
     profiles: frozenset[str] = frozenset()
     directory: str = ""
+    is_named_by_directory: bool = False
 
     @property
     def environments(self) -> Mapping[str, Mapping[str, str | None]]:
@@ -218,6 +220,7 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         session.read_failures,
         frozenset(name for service in services.values() for name in service.get("profiles") or ()),
         directory,
+        session.is_named_by_directory,
     )
 
 
@@ -303,6 +306,7 @@ def _resolve_project_name(
         except InterpolationError as error:
             problems.add(mark, ("name",), error.message, error.hint)
             return _FALLBACK_PROJECT_NAME
+    session.is_named_by_directory = not declared
     name = normalise_project_name(declared or posixpath.basename(directory.rstrip("/")))
     if not name:
         problems.add(mark, "name", "the project has no name", "set one with --project-name")

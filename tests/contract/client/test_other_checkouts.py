@@ -150,7 +150,7 @@ async def test_a_strict_umask_changes_no_mode_but_a_chmod_does(tmp_path, umask):
         assert await read_modes(rig, await deploy(rig, client)) == (as_copies(modes), modes)
 
 
-async def test_another_repository_cannot_delete_the_volumes_by_mistake(tmp_path, monkeypatch):
+async def test_another_repository_cannot_change_the_project_by_mistake(tmp_path, monkeypatch):
     """Both are deployed from a directory of the same name. Naming the project overrides it."""
 
     def clone(name):
@@ -170,8 +170,17 @@ async def test_another_repository_cannot_delete_the_volumes_by_mistake(tmp_path,
         assert "deployed from" not in (await run_command(made, "restart", "-d"))[2]
         await asyncio.to_thread(clone, "wiki")
         warning = "was deployed from git.test/a/shop, not from git.test/a/wiki"
-        for words, status in (("restart -d", 0), ("stop -d", 0), ("rm -fv", 1), ("down -dv", 1)):
+        before = made.first.mirror.snapshot.projects["docker"]
+        for words in ("restart -d", "stop -d", "rm -fv", "down -d", "down -dv"):
             result = await run_command(made, *words.split())
-            assert (result[0], warning in result[2]) == (status, True), words
-        assert not made.first.mirror.snapshot.projects["docker"].is_removing
+            assert (result[0], warning in result[2]) == (1, True), words
+        for words in ("up -d", "compose up -d"):
+            status, _, err = await run_command(made, *words.split())
+            assert (status, "add `-p docker`" in err) == (1, True), words
+        assert made.first.mirror.snapshot.projects["docker"] == before
+        assert (await run_command(made, "up", "-d", "-p", "docker"))[0] == 0
+        await asyncio.to_thread((tmp_path / "wiki/docker/staging.env").touch)
+        other_files = ("up", "-d", "--env-file", "staging.env")
+        assert (await run_command(made, *other_files))[0] == 1
+        assert (await run_command(made, *other_files, "--yes"))[0] == 0
         assert (await run_command(made, "down", "-dv", "-p", "docker"))[0] == 0
