@@ -8,8 +8,9 @@ from typing import Final, Protocol
 from dray.clock import Clock
 from dray.daemon.tasks import convert_foreign_cancellation
 from dray.errors import DrayError, InternalError
-from dray.model import AttemptState
+from dray.model import AttemptState, has_data
 from dray.names import TaskId
+from dray.node.agent.core.anonymous_volumes import list_pinned_volumes
 from dray.node.agent.core.compose_names import follows_engine_commands
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.stop_gate import StopCause, decide_stop
@@ -23,7 +24,7 @@ from dray.node.agent.core.task_events import (
     TaskEvent,
     WaitElapsed,
 )
-from dray.node.agent.tasks.task_steps import TaskStepExecutor
+from dray.node.agent.tasks.task_steps import RIVAL_POLL_INTERVAL_S, TaskStepExecutor
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import PullProgress, RefusalKind, Refused
 
@@ -194,6 +195,9 @@ class TaskRunner:
                     await self._tasks.flush()  # the container's number, before it exists
                 return await self._steps.create(work, state)
             case CommandKind.START:
+                if state.is_wanted and await self._has_running_predecessor(work):
+                    reason = "waits for its previous container to stop"
+                    return StepFailed(reason, RIVAL_POLL_INTERVAL_S)
                 if state.earlier_start_unix_s:
                     await self._tasks.flush()  # or the next daemon could not tell its runs apart
                 return await self._steps.start(work, state)
@@ -201,6 +205,20 @@ class TaskRunner:
                 return await self._steps.wait_for_exit(work, state)
             case CommandKind.STOP | CommandKind.NONE:
                 raise AssertionError(kind)
+
+    async def _has_running_predecessor(self, work: AttemptSpec) -> bool:
+        """Return whether an ended task of the slot still has a container on the same files.
+
+        The leader takes that task for stopped, but `docker start` or `docker restart` may have
+        started its container again.
+        """
+        if not (has_data(work.spec_entry.template.container) or list_pinned_volumes(work)):
+            return False
+        states = self._tasks.states.values()
+        for other in [s for s in states if s.slot == work.task.slot and s.is_finished]:
+            if await self._steps.is_running(self._context.get_attempt_spec(other), other):
+                return True
+        return False
 
     async def _pull_image(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         reference = work.spec_entry.template.container.image.reference
@@ -251,7 +269,9 @@ class TaskRunner:
         """Begin an attempt if a user has started an ended task's container; otherwise wait."""
         may_start = state.is_wanted and follows_engine_commands(work)
         is_running = may_start and await self._steps.is_running(work, state)
-        if not is_running or self._tasks.apply_event(self.task_id, StartedByUser()).is_finished:
+        # The engine responds only after a start, and the task may have been dropped by then.
+        is_resumed = is_running and self._context.is_assigned(self.task_id)
+        if not is_resumed or self._tasks.apply_event(self.task_id, StartedByUser()).is_finished:
             await self._wait_until_woken()
 
     async def _wait_until_woken(self) -> None:

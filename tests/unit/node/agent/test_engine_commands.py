@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 
 import pytest
 
-from dray.model import AttemptState, ProjectParts, RestartCondition, RestartPolicy
+from dray.model import AttemptState, Mount, MountKind, ProjectParts, RestartCondition, RestartPolicy
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.runtime.interface import ContainerState
 from tests.support.clusters.node_agent import a_task
+from tests.support.fakes.runtime import FakeRuntime
 from tests.unit.node.agent.agent_harness import FakeRig
 from tests.unit.node.agent.kept_containers import (
     RUNNING,
@@ -45,6 +47,45 @@ async def test_a_stopped_container_waits_for_its_start_also_across_daemons(rig):
         started_unix_s = container.started_unix_s
         report = await rig.reached(RUNNING, attempt=2)
         assert (report.started_unix_s, report.restarts_total) == (started_unix_s, 0)
+
+
+async def test_a_container_that_starts_while_its_task_is_dropped_is_removed(rig, monkeypatch):
+    """The engine describes a container only once `docker restart` has started it."""
+    is_asked, has_started, inspect = asyncio.Event(), asyncio.Event(), FakeRuntime.inspect
+
+    async def inspect_after_start(runtime, reference):
+        is_asked.set()
+        await has_started.wait()
+        return await inspect(runtime, reference)
+
+    async with rig.daemon():
+        container = rig.engine.containers[await run_first(rig, keeping(), NAMED)]
+        rig.engine.stop_by_user(container.container_id)
+        await rig.reached(FAILED)
+        monkeypatch.setattr(FakeRuntime, "inspect", inspect_after_start)
+        rig.engine.start(container)
+        await is_asked.wait()
+        await rig.assign(parts=NAMED)
+        has_started.set()
+        await wait_for_engine(rig, lambda: not rig.engine.containers)
+        await rig.gone()
+
+
+async def test_a_successor_with_data_waits_for_a_container_that_was_started_again(rig, tmp_path):
+    """The leader has been told that the old task has stopped."""
+    entries = (keeping(mounts=(Mount(MountKind.BIND, str(tmp_path), "/data"),)),)
+    number = 2**127  # a container's name has only the beginning of its task's id
+    stopped, successor = a_task(stop=True), replace(a_task(number), slot=TASK.slot)
+    async with rig.daemon():
+        container = rig.engine.containers[await run_first(rig, *entries)]
+        await rig.assign(stopped, entries=entries)
+        await rig.reached(AttemptState.STOPPED)
+        rig.engine.start(container)
+        await rig.assign(stopped, successor, entries=entries)
+        assert (await rig.reason(number)).reason == "waits for its previous container to stop"
+        await rig.assign(successor, entries=entries)
+        await rig.reached(RUNNING, number)
+        assert not container.is_running
 
 
 async def test_a_stop_is_noticed_by_the_next_daemon(rig):
