@@ -142,6 +142,16 @@ def _list_targets(use: DatabaseUse) -> set[str]:
     return {mount.target for mount in use.setup.spec.mounts if mount.source == use.name}
 
 
+def describe_predecessor(other: ContainerSetup, *, is_tenant: bool) -> str:
+    """Return that a container of Compose writes to a task's files, and how to stop it."""
+    if is_tenant:
+        return "another container still writes to its files"
+    return (
+        f"Compose's container {other.name} still writes to its files; "
+        f"run `docker stop {other.name}` on the node"
+    )
+
+
 def describe_rival(own: DatabaseUse, rival: DatabaseUse, *, is_tenant: bool) -> str:
     """Return which container uses or may use a task's database, and how to stop it."""
     other, data = rival.setup, own.name if own.name.startswith("/") else f"volume {own.name}"

@@ -7,7 +7,7 @@ import contextlib
 import os
 import posixpath
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -27,6 +27,7 @@ from dray.node.volumes.inventory.core import (
     ANY_ENGINE,
     DatabaseUse,
     Location,
+    describe_predecessor,
     describe_rival,
     find_possible_rival,
     find_rival,
@@ -88,7 +89,11 @@ class DataInspector:
 
         async def read(name: str, path: str, owner: str) -> None:
             if not path or _find_export(exports, path):
-                entries[name] = ("", DataEntry(name, is_remote=True, project=owner))
+                writers = tuple(_list_writers_by_name(composed, name))[:_WRITERS_MAX]
+                entries[name] = (
+                    "",
+                    DataEntry(name, is_remote=True, writers=writers, project=owner),
+                )
                 return
             async with semaphore:
                 contents, real_path = await asyncio.gather(
@@ -106,7 +111,7 @@ class DataInspector:
         writers = await self._list_writers({s.name: s for s in (*running, *composed)}.values())
         return DataInventory(
             tuple(
-                replace(entry, writers=tuple(writers.get(path, ())[:_WRITERS_MAX]))
+                replace(entry, writers=tuple(writers.get(path, entry.writers)[:_WRITERS_MAX]))
                 for _, (path, entry) in sorted(entries.items())
             ),
             problem=f"it cannot read {min(unread)}" if unread else "",
@@ -118,11 +123,18 @@ class DataInspector:
     ) -> AsyncIterator[str]:
         """Give the reason why a created container must not start; empty: it may, in the block.
 
-        It must not while another server uses its database, or while that is unknown. No other task
-        starts on the same database during the block.
+        It must not while Compose's container of its service writes to its files. Nor must it while
+        another server uses its database, or while that is unknown. No other task starts on the same
+        database during the block.
         """
         setup = await self._runtime.read_setup(container_id)
-        uses = await self._list_databases(setup) if setup and not setup.is_running else []
+        if setup is None or setup.is_running:
+            yield ""
+            return
+        if predecessor := await self._find_compose_predecessor(setup):
+            yield describe_predecessor(predecessor, is_tenant=is_tenant)
+            return
+        uses = await self._list_databases(setup)
         async with self._lock(uses):
             running = await self._list_neighbors(uses)
             checks = (find_rival,) if accepts_unknown else (find_rival, find_possible_rival)
@@ -133,6 +145,26 @@ class DataInspector:
                 if (rival := check(use, running, is_job=is_job))
             )
             yield next(reasons, "")
+
+    async def _find_compose_predecessor(self, setup: ContainerSetup) -> ContainerSetup | None:
+        """Return the running container of Compose that has the same service and files."""
+        container_ids = await self._runtime.list_compose_containers(setup.project)
+        for other in await self._read_setups(container_ids):
+            if other.is_running and not other.task_id and other.service == setup.service:
+                own, others = [await self._list_written_places(item) for item in (setup, other)]
+                if any(is_within(a, b) or is_within(b, a) for a in own for b in others):
+                    return other
+        return None
+
+    async def _list_written_places(self, setup: ContainerSetup) -> set[str]:
+        """Return the volumes and paths that a container may write to, also by their real paths."""
+        places = set()
+        for mount in _list_written(setup):
+            places.add(mount.source)
+            if path := await self._locate_mount(setup, mount):
+                real_path = await self._resolve(path)
+                places.add(path if isinstance(real_path, Unknown) else real_path)
+        return places
 
     @contextlib.asynccontextmanager
     async def _lock(self, uses: Sequence[DatabaseUse]) -> AsyncIterator[None]:
@@ -423,6 +455,16 @@ def _is_starting(use: DatabaseUse, now_unix_s: float) -> bool:
 
 def _list_written(setup: ContainerSetup) -> Sequence[Mount]:
     return [mount for mount in setup.spec.mounts if writes_named_data(mount)]
+
+
+def _list_writers_by_name(setups: Iterable[ContainerSetup], name: str) -> Iterator[DataWriter]:
+    """Yield the foreign containers that write to a volume or a path, without reading any file."""
+    for setup in setups:
+        for mount in _list_written(setup):
+            if mount.source == name and not setup.task_id:
+                yield DataWriter(
+                    setup.name, setup.project, setup.service, mount.target, setup.is_running
+                )
 
 
 def _build_entry(name: str, project: str, contents: Contents) -> DataEntry:

@@ -282,6 +282,22 @@ async def test_apply_is_refused_while_a_compose_container_runs_the_database():
         assert await rig.deploy() == ""
 
 
+@pytest.mark.parametrize("is_remote", [False, True])
+@pytest.mark.parametrize(("source", "name"), [("data", "shop_data"), ("/srv/db", "/srv/db")])
+async def test_apply_is_refused_while_compose_runs_any_program_on_the_data(source, name, is_remote):
+    """Another service may share the files, and so may the replicas of a Swarm that moves."""
+    text = f"services: {{db: {{image: app, volumes: ['{source}:/data']}}}}\nvolumes: {{data: {{}}}}"
+    old = DataWriter("shop-db-1", "shop", "db", "/data", is_running=True)
+    others = (replace(old, service="backup"), replace(old, container="shop_db.1.x7k2mq"))
+    entry = DataEntry(name, has_content=not is_remote, is_remote=is_remote)
+    async with three_nodes() as rig:
+        rig.store(2, replace(entry, writers=(*others, old)))
+        with pytest.raises(FailedPrecondition, match="container shop-db-1 on n2 still writes"):
+            await rig.apply(text)
+        rig.store(2, replace(entry, writers=(*others, replace(old, is_running=False))))
+        assert await rig.apply(text) == ""
+
+
 async def test_a_database_in_composes_anonymous_volume_gets_a_warning():
     """The new container does not get it."""
     async with three_nodes() as rig:

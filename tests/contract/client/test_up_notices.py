@@ -228,7 +228,7 @@ async def test_a_refused_new_project_is_not_said_to_be_removed(tmp_path):
         await add_nodes(made)
         made.first.relays.inventories[node_id(1)] = [DataInventory((entry,))]
         text = "\n".join(await up(made, tmp_path, status=ExitCode.REFUSED))
-    assert "second server" in text
+    assert "second writer" in text
     assert "being removed" not in text
 
 

@@ -60,9 +60,9 @@ class Engine:
         """Return the volumes."""
         return StorageAnswer(volumes=self.volumes)
 
-    async def list_compose_containers(self, _):
-        """Return none."""
-        return ()
+    async def list_compose_containers(self, project):
+        """Return the containers of a project; tasks may have Compose's labels too."""
+        return [name for name, setup in self.setups.items() if setup.project == project]
 
     async def find_volume(self, name):
         """Return a local volume, if it exists."""
@@ -114,6 +114,8 @@ RIVALS = {
     "before the first files": ({"source": "new"}, {"source": "new"}),
     "another project": ({}, {"labels": label_task("bank", "main")}),
     "the same service of Compose": (CUSTOM, {"labels": COMPOSED}),
+    "Compose's on its uploads": (UPLOADS, UPLOADS | {"labels": COMPOSED}),
+    "Compose's above its uploads": (UPLOADS, ABOVE | {"labels": COMPOSED}),
     "the same unknown image": (CUSTOM, CUSTOM),
     "an unknown replica": (CUSTOM, CUSTOM | {"labels": label_task()}),
 }
@@ -126,7 +128,13 @@ NEIGHBORS = {
     "another engine": ({}, {"image": "redis", "command": "redis-server", "target": "/data"}),
     "its previous attempt": ({}, {"labels": label_task(task="own")}),
     "its sidecar": (CUSTOM, CUSTOM | {"labels": label_task(service="backup")}),
-    "uploads": (UPLOADS, UPLOADS | {"labels": COMPOSED}),
+    "a replica on its uploads": (UPLOADS, UPLOADS | {"labels": label_task()}),
+    "Compose's on other files": (UPLOADS, {"labels": COMPOSED}),
+    "Compose's that has stopped": (UPLOADS, UPLOADS | {"labels": COMPOSED, "is_running": False}),
+    "another service of Compose": (
+        UPLOADS,
+        UPLOADS | {"labels": COMPOSED | {"com.docker.compose.service": "backup"}},
+    ),
     "replicas above it": (ABOVE, ABOVE | {"labels": label_task()}),
     "with servers elsewhere": (ABOVE, ABOVE | {"labels": label_task(), "serves": "uploads"}),
     "an all-in-one's sidecar": (ABOVE, ALL_IN_ONE | {"labels": label_task(service="app")}),

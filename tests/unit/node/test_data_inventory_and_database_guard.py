@@ -40,7 +40,7 @@ def engine(tmp_path):
 
 
 @pytest.mark.parametrize("case", RIVALS | NEIGHBORS)
-async def test_a_start_waits_only_for_another_database_server_on_its_files(engine, case):
+async def test_a_start_waits_only_for_its_predecessor_or_another_server_on_its_files(engine, case):
     """A tenant does not learn which container that is."""
     own, other = (RIVALS | NEIGHBORS)[case]
     engine.add("own", is_running=False, labels=label_task(task="own"), **own)
@@ -109,6 +109,16 @@ async def test_an_inventory_has_existing_paths_with_their_foreign_writers(engine
     [entry] = (await engine.build_inspector().inspect(query)).entries
     assert (entry.database, entry.size_bytes) == ("PostgreSQL", 2)
     assert entry.writers == (DataWriter("shop-db-1", "shop", "db", DATA, True, "."),)
+
+
+async def test_an_inventory_has_the_compose_containers_on_a_share(engine, tmp_path, monkeypatch):
+    """Its files are not read."""
+    exports = {str(tmp_path): "nfs4 files:/srv"}
+    monkeypatch.setattr("dray.node.volumes.inventory.inspector._read_exports", lambda: exports)
+    engine.add("shop-db-1", labels=COMPOSED)
+    [entry] = (await engine.build_inspector().inspect(DataQuery((), "shop"))).entries
+    assert entry.is_remote
+    assert entry.writers == (DataWriter("shop-db-1", "shop", "db", DATA, True),)
 
 
 def test_a_scan_stops_at_the_entry_limit_and_marks_its_result_partial(tmp_path, monkeypatch):

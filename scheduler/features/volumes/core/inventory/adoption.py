@@ -58,7 +58,7 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import REPLICA_VOLUME_SUFFIX, could_expand_to, has_placeholders
 from dray.units import format_size
-from dray.views import DataEntry, DataInventory
+from dray.views import DataEntry, DataInventory, DataWriter
 from dray.views.text import join_truncated
 
 _COPIES_SHOWN_MAX: Final = 5
@@ -129,6 +129,7 @@ class _Decision:
         for record in self._search.new_services:
             if not (self._takeover and self._takeover.is_running):  # it brings all of their data
                 self._check_compose_directories(record)
+                self._check_compose_on_shares(record)
                 leftovers = list(self._list_compose_leftovers(record))
                 self._result.warnings += leftovers or self._list_orphans(record)
             if has_anonymous_database(record.spec):
@@ -191,8 +192,10 @@ class _Decision:
                 if entry.has_content and use.mount.is_written and not misplaced:
                     found = f"{_label(use.name)} on {self._describe({node_id: entry})}"
                     self._notes.append(f"note: {service} uses the existing data in {found}")
+            entry = self._omit_taken_over(entry)
+            if use.mount.is_written:
+                self._check_compose_predecessor(use.mount, entry, node)
             if self._is_database(use):
-                entry = self._omit_taken_over(entry)
                 self._result.obstacles += _list_rival_servers(use, entry, node)
                 self._result.obstacles += self._list_rival_tasks(use, entry, node)
                 self._notes += _list_stopped_servers(entry, node)
@@ -528,6 +531,26 @@ class _Decision:
                             "project name: `dray up -p NAME`",
                         )
 
+    def _check_compose_on_shares(self, record: ServiceRecord) -> None:
+        """Refuse a service while its Compose container writes to its share, from whichever node."""
+        for mount in list_data_mounts(self._snapshot, record):
+            for node_id, entry in self._entries.get(mount.expand(1), {}).items():
+                if mount.is_written and entry.is_remote:
+                    node = self._snapshot.nodes[node_id].name
+                    self._check_compose_predecessor(mount, self._omit_taken_over(entry), node)
+
+    def _check_compose_predecessor(self, mount: DataMount, entry: DataEntry, node: str) -> None:
+        """Refuse a service while its Compose container writes to the same data."""
+        for writer in entry.writers:
+            if _is_compose_predecessor(writer, mount.record):
+                self._refuse(
+                    mount,
+                    f"container {writer.container} on {node} still writes to "
+                    f"{_label(entry.name)}, and {writer.service} would be a second writer",
+                    "`dray import compose` takes the running project over; or "
+                    + _suggest_removal(writer),
+                )
+
     def _list_compose_leftovers(self, record: ServiceRecord) -> Iterator[str]:
         """Yield a warning for the data of a service's Compose container that it does not mount."""
         service, mounts = record.spec.name, list_data_mounts(self._snapshot, record)
@@ -626,27 +649,36 @@ def _locate_server(use: DataUse) -> str:
     return locate_database(container, use.mount.mount) if is_server else ""
 
 
+def _is_compose_predecessor(writer: DataWriter, record: ServiceRecord) -> bool:
+    """Return whether a container runs a service under Compose. A job only waits for it."""
+    project, service = record.project, record.spec.name
+    # Replicas that share their files in a Swarm also share them while they move to dray.
+    is_in_swarm = writer.container.startswith(f"{project}_{service}.")
+    return (
+        writer.is_running
+        and (writer.project, writer.service) == (project, service)
+        and not (writer.is_task or is_in_swarm or record.spec.mode.kind in JOB_KINDS)
+    )
+
+
+def _suggest_removal(writer: DataWriter) -> str:
+    return (
+        "remove that container first: `docker compose down` without --volumes, or "
+        f"`docker stop {writer.container}` and `docker rm {writer.container}`"
+    )
+
+
 def _list_rival_servers(use: DataUse, entry: DataEntry, node: str) -> Iterator[FailedPrecondition]:
-    """Yield the containers that the node is certain to wait for; only it knows the image."""
-    spec = use.mount.record.spec
-    directory = _locate_server(use)
-    running = [writer for writer in entry.writers if writer.is_running and not writer.is_task]
-    for writer in [writer for writer in running if writer.server_directory] or running:
-        is_predecessor = (writer.project, writer.service) == (use.key.project, spec.name)
-        if (is_predecessor and spec.mode.kind not in JOB_KINDS) or (
-            directory and writer.server_directory == directory
-        ):
-            hint = (
-                "remove that container first: `docker compose down` without --volumes, or "
-                f"`docker stop {writer.container}` and `docker rm {writer.container}`"
-            )
-            if is_predecessor:
-                hint = f"`dray import compose` takes the running project over; or {hint}"
+    """Yield the other servers that the node is certain to wait for; only it knows the image."""
+    record, directory = use.mount.record, _locate_server(use)
+    for writer in entry.writers if directory else ():
+        is_rival = writer.is_running and not writer.is_task and writer.server_directory == directory
+        if is_rival and not _is_compose_predecessor(writer, record):
             yield FailedPrecondition(
                 f"container {writer.container} on {node} uses the database in {_label(use.name)}, "
-                f"and {spec.name} would corrupt it as a second server",
-                hint=hint,
-                context={"field": f"services.{spec.name}"},
+                f"and {record.spec.name} would corrupt it as a second server",
+                hint=_suggest_removal(writer),
+                context={"field": f"services.{record.spec.name}"},
             )
 
 
