@@ -209,6 +209,12 @@ def _describe_data_reason(reason: reasons.DataReason) -> str:
                 "its data is on a network file system that no other node has mounted: "
                 "its tasks stay"
             )
+        case reasons.ShareInUse(node, data):
+            return (
+                f"waiting for {node} (down), whose container may still write to "
+                f"{_format_data(data)}; bring {node} back, or switch it off and run "
+                f"`dray node rm --force {node}`"
+            )
         case reasons.PredecessorWrites(writer, node, data):
             return (
                 f"waits until {_format_slot(writer)} has stopped on {node}: "

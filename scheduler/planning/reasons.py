@@ -458,6 +458,14 @@ class NetworkMountMissing:
 
 
 @dataclass(frozen=True, slots=True)
+class ShareInUse:
+    """A node is down, and its task may still write to data that other nodes reach too."""
+
+    node: str
+    data: str
+
+
+@dataclass(frozen=True, slots=True)
 class PredecessorWrites:
     """A task that hands over a volume or a host path has not exited."""
 
@@ -489,6 +497,7 @@ DataReason: TypeAlias = (
     | LayerUnknown
     | AnonymousDatabaseStays
     | AnonymousDatabaseLost
+    | ShareInUse
     | PredecessorWrites
     | SecondServerRefused
 )

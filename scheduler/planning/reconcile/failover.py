@@ -228,11 +228,28 @@ def list_failover_delays(context: PlanningContext, service: ServiceKey) -> Itera
     if not context.snapshot.node_verdicts:
         return  # no node is down, so skip scanning the tasks
     slots = context.assigned_tasks.get(service, {}).values()
+    writing = {wait.node for wait in list_share_waits(context, service)}
     for node_id in sorted({item.node_id for items in slots for item in items}):
+        if context.node_name(node_id) in writing:
+            continue  # that wait has no end, so the end of a delay would mislead
         due_unix_s = context.failover_due_unix_s(node_id, service)
         wait = find_project_wait(context, service, node_id)
         if reason := wait or _describe_delay(context, node_id, due_unix_s):
             yield reason
+
+
+def list_share_waits(context: PlanningContext, key: ServiceKey) -> list[reasons.ShareInUse]:
+    """Return a reason for each node that is down, and may still write to a service's share."""
+    if not context.snapshot.node_verdicts:
+        return []  # no node is down, so skip scanning the tasks
+    waits = (
+        reasons.ShareInUse(context.node_name(item.node_id), share)
+        for items in context.assigned_tasks.get(key, {}).values()
+        for item in items
+        if context.is_down(item.node_id) and context.is_registered(item.node_id)
+        if (share := context.find_share_in_use(item))
+    )
+    return list(dict.fromkeys(waits))
 
 
 def list_singleton_waits(context: PlanningContext, key: ServiceKey) -> Iterator[Reason]:

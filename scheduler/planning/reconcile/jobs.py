@@ -374,7 +374,8 @@ def assess_run_progress(
         has_vacancy |= not held.get(number)
         for task in held.get(number, []):
             attempt = context.latest_attempt(task)
-            if context.is_given_up(task, is_singleton=record.spec.dray.singleton):
+            is_awaited = context.is_down(task.node_id) and context.find_share_in_use(task)
+            if is_awaited or context.is_given_up(task, is_singleton=record.spec.dray.singleton):
                 reasons.append(f"node {context.node_name(task.node_id)} is down")
             elif attempt is None or not _is_task_still_reported(context, task):
                 return RunProgress()

@@ -44,6 +44,7 @@ from dray.scheduler.planning.reconcile.actions import (
 )
 from dray.scheduler.planning.reconcile.data.colocation_groups import ColocationGroups
 from dray.scheduler.planning.reconcile.data.host_groups import HostGroups
+from dray.scheduler.planning.reconcile.failover import list_share_waits
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -127,6 +128,8 @@ def reconcile(
         notes += (*plan.notes, *host_groups.list_notes(key))
     context.current_project = ""
     stops += _stop_removed_services(context, removed_services)
+    for key in removed_services:
+        notes += [StatusNote(key.project, wait) for wait in list_share_waits(context, key)]
     stops = sorted(drop_early_stops(context, stops), key=lambda action: action.slot)
     verdicts += housekeeping_changes(context)
     removed = plan_project_removals(context)

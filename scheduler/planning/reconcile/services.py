@@ -64,6 +64,7 @@ from dray.scheduler.planning.reconcile.failover import (
     find_starting_replacement,
     list_failover_delays,
     list_outcome_waits,
+    list_share_waits,
     list_singleton_waits,
 )
 from dray.scheduler.planning.reconcile.global_slots import (
@@ -75,6 +76,7 @@ from dray.scheduler.planning.reconcile.global_slots import (
     should_wait_for_node_return,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.inputs.shares import find_written_share
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.listening_ports import update_ports_verdict
 from dray.scheduler.planning.reconcile.paused_updates import (
@@ -194,7 +196,8 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         volumes_to_pin=pinning.volumes_to_pin,
         waits_for_pinned_node=True,
         may_create_task=not waits and not pinning.is_unsatisfiable,
-        has_shared_data=any(data.has_network_data for data in pinnings),
+        has_shared_data=any(data.has_network_data for data in pinnings)
+        or bool(find_written_share(context.snapshot, target_record)),
         is_store=key in context.assigned_tasks
         and is_store(target_record.spec.task.container, get_listening_ports(context.snapshot, key)),
     )
@@ -234,8 +237,10 @@ def _waiting_notes(
 ) -> list[StatusNote]:
     """Return notes on what a service waits for: an unmet dependency, and unreachable nodes."""
     list_waits = list_singleton_waits if record.spec.dray.singleton else list_failover_delays
+    shares = () if record.spec.dray.singleton else list_share_waits(context, key)
     # No delay ends the wait for an outcome.
-    for_nodes = dict.fromkeys(list_outcome_waits(context, record)) or list_waits(context, key)
+    outcomes = dict.fromkeys(list_outcome_waits(context, record))
+    for_nodes = outcomes or (*shares, *list_waits(context, key))
     waits = (dependency, *for_nodes, *list_database_waits(context, key))
     return [StatusNote(service_display_name(key), wait) for wait in waits if wait]
 

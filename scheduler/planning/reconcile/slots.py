@@ -12,7 +12,7 @@
 - A task on a node that is down or was removed is not waited for. Unless it has data, it stays
   assigned until its replacement serves: if the node returns first, it is kept and the replacement
   is stopped. A singleton is waited for until its last lease has expired; then it is replaced,
-  whatever its node's condition.
+  whatever its node's condition. A task that writes to a share is waited for while its node is down.
 - A task of a job, or with `restart: "no"`, that may have started is not replaced for its node's
   sake. It waits for a node that is down, and runs to its end on one that is drained or isolated.
 """
@@ -82,7 +82,7 @@ class DesiredSlot:
         may_create_task: A new task may be created now.
         may_leave_node: It may leave a drained node now; otherwise it waits for its turn. Of shared
             data also an isolated one: its old task ends before there is another.
-        has_shared_data: Its data is on a network file system, or it is a job or a member of a set:
+        has_shared_data: Several nodes reach its data, or it is a job or a member of a set:
             a move also obeys `update_order`.
         replacement_reason: The reason given for replacing a task of another revision.
         keeps_old_task: Its old task stays beside a new one that serves without a health check,

@@ -48,6 +48,7 @@ from dray.scheduler.planning.reasons import (
     OutcomeUnknown,
     OverlapDoesNotFit,
     Reason,
+    ShareInUse,
     needs_volume_recovery,
 )
 from dray.scheduler.planning.reconcile import (
@@ -558,7 +559,7 @@ class ClusterState:
         """Return the leader's note on tasks that wait for a lost node: its volumes, or a delay."""
         notes = self._get_planning_notes(key)
         is_about_node = any(
-            isinstance(note, FailoverDelay | HostStillResponds | OutcomeUnknown)
+            isinstance(note, FailoverDelay | HostStillResponds | OutcomeUnknown | ShareInUse)
             or needs_volume_recovery(note)
             for note in notes
         )

@@ -13,7 +13,9 @@ from dray.model import (
     MountKind,
     NetworkMount,
     NodeCondition,
+    ServiceExtensions,
     ServiceSpec,
+    VolumeLoss,
 )
 from dray.scheduler.planning.reconcile import MoveTask, StopTask
 from dray.scheduler.store.core.records import VolumePin
@@ -22,6 +24,7 @@ from tests.support.builders import a_record, a_service, node_id
 
 FILES = (NetworkMount("/srv", "nfs4 files:/srv"),)
 OTHERS = (NetworkMount("/srv", "nfs4 others:/srv"),)
+ACCEPTING = ServiceExtensions(volume_loss=VolumeLoss.ACCEPT)
 
 
 def mounting(*mounts: Mount, name: str = "web", **changes: object) -> ServiceSpec:
@@ -62,7 +65,7 @@ def test_replicas_run_on_any_node_with_the_same_mount() -> None:
 
 def test_a_task_on_a_dead_node_moves_only_to_a_node_with_the_same_nfs_mount() -> None:
     """Also when nobody has ever heard from that node in this term; without a mount it waits."""
-    world = a_world(mounting(), mounts={2: FILES, 3: FILES})
+    world = a_world(mounting(dray=ACCEPTING), mounts={2: FILES, 3: FILES})
     world.settle()
     assert homes(world) == [2]
     world.conditions[2] = NodeCondition.DOWN
@@ -88,7 +91,7 @@ def test_replicas_avoid_a_node_with_another_export_at_the_same_path() -> None:
 
 def test_the_recorded_export_changes_only_when_no_node_mounts_it_any_more() -> None:
     """As long as others have it. When nobody does, its server has got another name."""
-    world = a_world(mounting(), mounts={1: FILES, 2: FILES})
+    world = a_world(mounting(dray=ACCEPTING), mounts={1: FILES, 2: FILES})
     world.settle()
     assert homes(world) == [1]
     world.mounts = {1: OTHERS, 2: FILES}
@@ -111,7 +114,7 @@ def test_a_local_mount_below_an_nfs_mount_pins_replicas_to_one_node() -> None:
     assert exports(world) == {"/srv/shop": ""}
 
 
-def test_pinned_data_can_fail_over_once_its_node_reports_it_as_nfs() -> None:
+def test_pinned_data_can_move_once_its_node_reports_it_as_nfs() -> None:
     """As soon as its node says what it is; of a node that says nothing it stays pinned."""
     world = a_world(mounting(), mounts={})
     world.settle()
@@ -124,9 +127,20 @@ def test_pinned_data_can_fail_over_once_its_node_reports_it_as_nfs() -> None:
     world.mounts = {1: FILES, 2: FILES}
     world.settle()
     assert exports(world) == {"/srv/shop": "nfs4 files:/srv/shop"}
-    world.conditions[1] = NodeCondition.DOWN
+    world.drained = {1}
     world.settle()
     assert homes(world) == [2]
+
+
+@pytest.mark.parametrize(("is_read_only", "home"), [(False, 1), (True, 2)])
+def test_only_a_writer_of_a_share_waits_for_a_silent_node(is_read_only: bool, home: int) -> None:
+    """The node may only be cut off from the cluster, and not from the file server."""
+    mount = Mount(MountKind.BIND, "/srv/shop", "/data", read_only=is_read_only)
+    world = a_world(mounting(mount), mounts={1: FILES, 2: FILES})
+    world.settle()
+    world.conditions[1] = NodeCondition.DOWN
+    world.settle()
+    assert homes(world) == [home]
 
 
 @pytest.mark.parametrize("reason", ["drained", "isolated"])

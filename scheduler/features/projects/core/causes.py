@@ -37,6 +37,7 @@ _LostData = (
     | reasons.CannotStartEmpty
     | reasons.VolumesNeedRecovery
     | reasons.AnonymousDatabaseLost
+    | reasons.ShareInUse
     | reasons.DataSplit
     | reasons.ReplicaDataSplit
 )
@@ -296,6 +297,12 @@ def _blame_lost_data(
     if volumes and len(volumes) == len(parts):
         text = "; ".join(map(describe_volume_loss, volumes))
         actions = tuple(_list_recovery_actions(volumes[0]))
+    elif isinstance(share := parts[0], reasons.ShareInUse):
+        text, removal = describe_all(losses), f"dray node rm --force {share.node}"
+        actions = (
+            NextAction(purpose=f"bring {share.node} back; the service then continues"),
+            NextAction(purpose=f"only if {share.node} is switched off: `{removal}` ends the wait"),
+        )
     else:
         text = describe_all(losses)
         actions = (suggest(f"dray volume ls -p {key.project}", "see where its data is"),)

@@ -186,6 +186,9 @@ def _explain_down(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str, 
         if loss.no_leader:
             fix = "; then ".join(filter(None, (fixes.suggest_managers(base, loss), fix)))
         return "volume", cause, fix or "x-dray: {volume_loss: 1m} on all services that write to it"
+    if share := base.find_share_in_use(slot):
+        cause = f"its old container may still write to {share}"
+        return "volume", cause, "x-dray: {volume_loss: accept} if two writers do no harm"
     if loss.no_leader:
         cause = "no leader renews its lease" if slot in loss.fenced else "no leader reschedules it"
         return "quorum", cause, fixes.suggest_managers(base, loss)

@@ -142,6 +142,13 @@ class Baseline:
                 if self._is_unpinned_data(node, slot, path):
                     self.anonymous_data.setdefault(slot, []).append((node_id, path))
 
+    def find_share_in_use(self, slot: SlotKey) -> str:
+        """Return the share for which a slot would wait for its lost node; empty: there is none."""
+        if self.snapshot.services[slot.service_key].spec.dray.singleton:  # its lease ends the wait
+            return ""
+        items = self.context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, ())
+        return next(filter(None, map(self.context.find_share_in_use, items)), "")
+
     def _is_unpinned_data(self, node: NodeObservation, slot: SlotKey, path: str) -> bool:
         record = self.snapshot.services.get(slot.service_key)
         if record is None or find_pinned(self.snapshot, slot, path):

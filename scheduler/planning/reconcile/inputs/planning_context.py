@@ -28,6 +28,7 @@ from dray.model import (
     ServiceRecord,
     ServiceRevision,
     SlotKey,
+    VolumeLoss,
 )
 from dray.names import IdFactory, NodeId, TaskId
 from dray.scheduler.planning.reconcile.actions import ActionReason
@@ -36,6 +37,10 @@ from dray.scheduler.planning.reconcile.inputs.observed import (
     NetworkFileSystems,
     NodeObservation,
     ObservedState,
+)
+from dray.scheduler.planning.reconcile.inputs.shares import (
+    find_written_share,
+    writes_replicated_volume,
 )
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.reconcile.node_checks import NodeNeed
@@ -264,7 +269,8 @@ class PlanningContext:
     def is_given_up(self, item: AssignedTask, *, is_singleton: bool = False) -> bool:
         """Return whether a task is lost with its node, which is down or was removed.
 
-        A task that should run is waited for during its service's failover delay.
+        A task that should run is waited for during its service's failover delay. One that may still
+        write to a share is waited for until its node returns or is removed.
 
         A singleton is lost only when its last lease has expired, whatever happened to its node: a
         node that was removed by force may have run it until then.
@@ -272,15 +278,34 @@ class PlanningContext:
         if self.is_registered(item.node_id):
             if is_singleton:
                 return self.has_singleton_lease_expired(item.node_id)
-            return self.is_down(item.node_id) and (
-                item.task.stop or self.is_failover_due(item.node_id, item.task.slot.service_key)
-            )
+            if not self.is_down(item.node_id) or self.find_share_in_use(item):
+                return False
+            return item.task.stop or self.is_failover_due(item.node_id, item.task.slot.service_key)
         verdict = self.snapshot.node_verdicts.get(item.node_id)
         if verdict is None or not is_singleton:
             return True
         removed_unix_s = verdict.down_since_unix_s or self.now_unix_s
         since_unix_s = self.observed.wall_clock.find_safe_start(removed_unix_s)
         return self.has_passed_else_wake_at(since_unix_s + SINGLETON_FAILOVER_WAIT_S)
+
+    def find_share_in_use(self, item: AssignedTask) -> str:
+        """Return the share for which a task must be known to have stopped; empty: there is none.
+
+        A node that is cut off, or whose daemon has ended, goes on running its containers. That
+        does not hold for a singleton or the writer of a replicated volume, which have leases.
+        """
+        snapshot, key = self.snapshot, item.task.slot.service_key
+        newest = snapshot.services.get(key)
+        record = snapshot.service_revision(key, item.task.service_revision) or newest
+        if record is None or not (share := find_written_share(snapshot, record)):
+            return ""
+        is_released = (
+            (newest or record).spec.dray.volume_loss is VolumeLoss.ACCEPT
+            or self.has_reported_final_exit(item)
+            or (record.spec.dray.singleton and self.has_singleton_lease_expired(item.node_id))
+            or writes_replicated_volume(snapshot, record)
+        )
+        return "" if is_released else share
 
     def has_singleton_lease_expired(self, node_id: NodeId) -> bool:
         """Return whether a node has been unreachable for so long that its singletons stopped."""

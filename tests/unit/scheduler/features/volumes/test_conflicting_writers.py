@@ -302,13 +302,13 @@ NFS = "{name: pg, driver_opts: {type: nfs, device: ':/pg', o: addr=files}}"
         ("{name: pg}", None, NodeCondition.READY, False),
         ("{name: pg}", replace(volume_handover.PIN, node_id=node_id(1)), NodeCondition.READY, True),
         (NFS, None, NodeCondition.READY, False),
-        (NFS, None, NodeCondition.DOWN, True),
+        (NFS, None, NodeCondition.DOWN, False),
     ],
 )
 def test_a_new_writer_waits_only_for_an_old_task_that_can_reach_the_same_data(
     volume, pin, condition, is_started
 ):
-    """Not for one on another node's copy, nor for one on a lost node."""
+    """Not for one on another node's copy. One on a silent node still reaches a share."""
     snapshot = volume_handover.deploy(
         {"old": volume_handover.DATA}, {"new": volume_handover.DATA}, volume=volume
     )

@@ -10,7 +10,9 @@ from dray.model import NodeCondition, ServiceKey
 from dray.scheduler.commands.core import projects
 from dray.scheduler.planning.reconcile import (
     MoveTask,
+    StopTask,
 )
+from dray.scheduler.store.core.records import NodeVerdict
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.support.builders import node_id
 from tests.unit.scheduler.commands.cluster import call_as
@@ -23,6 +25,12 @@ from tests.unit.scheduler.planning.reconcile.volume_handover import (
     plan,
     task_of,
 )
+
+SHARES = [
+    "{name: pg, driver_opts: {type: nfs, device: ':/pg', o: addr=files}}",
+    "{name: pg, driver: rclone}",
+    "{name: pg, external: true}",
+]
 
 
 @pytest.mark.parametrize("is_stopping", [False, True])
@@ -83,14 +91,50 @@ def test_a_start_first_database_waits_for_its_stopping_task_before_restarting():
     assert not list_started(plan(snapshot, task_of("db", stop=True)))
 
 
-@pytest.mark.parametrize(("service", "started"), [(POSTGRES, []), (DATA, ["db"])])
-def test_a_database_on_a_network_volume_leaves_a_node_stop_first(service, started):
-    """Other services move start-first."""
-    nfs = "{name: pg, driver_opts: {type: nfs, device: ':/pg', o: addr=files}}"
-    snapshot = deploy({"db": service}, volume=nfs)
+@pytest.mark.parametrize("service", [POSTGRES, DATA])
+@pytest.mark.parametrize("volume", SHARES)
+def test_a_writer_of_a_share_leaves_a_node_stop_first(service, volume):
+    """Whatever its program."""
+    snapshot = deploy({"db": service}, volume=volume)
     planned = plan(snapshot, task_of("db"), pin=None, condition=NodeCondition.ISOLATED)
     assert [type(action) for action in planned.actions] == [MoveTask]
-    assert list_started(planned) == started
+    assert not list_started(planned)
+
+
+def plan_without_n2(snapshot, *tasks):
+    """Return the plan when n2 has been down for long."""
+    verdicts = {node_id(2): NodeVerdict(node_id(2), down_since_unix_s=1.0)}
+    snapshot = replace(snapshot, node_verdicts=verdicts)
+    return plan(snapshot, *tasks, pin=None, condition=NodeCondition.DOWN)
+
+
+@pytest.mark.parametrize("volume", SHARES)
+@pytest.mark.parametrize("is_stopping", [False, True])
+@pytest.mark.parametrize(
+    "later",
+    [{"db": DATA}, {"db": f"{DATA}, user: new"}, {"db": f"{DATA}, scale: 0"}, {"new": DATA}],
+    ids=["unchanged", "updated", "stopped", "renamed"],
+)
+def test_nothing_succeeds_the_writer_of_a_share_on_a_silent_node(volume, later, is_stopping):
+    """Nor is its task forgotten, which would let a later start pass."""
+    snapshot = deploy({"db": DATA}, later, volume=volume)
+    planned = plan_without_n2(snapshot, task_of("db", stop=is_stopping))
+    assert {type(action) for action in planned.actions} <= {StopTask}
+    assert (
+        "waiting for n2 (down), whose container may still write to volume pg; bring n2 back, or "
+        "switch it off and run `dray node rm --force n2`"
+    ) in [note.message for note in planned.notes]
+
+
+@pytest.mark.parametrize("way", ["accepted", "removed"])
+def test_the_wait_for_the_writer_of_a_share_ends_by_a_users_decision(way):
+    """The setting counts although the old task was started without it."""
+    later = f"{DATA}, x-dray: {{volume_loss: accept}}" if way == "accepted" else DATA
+    snapshot = deploy({"db": DATA}, {"db": later}, volume=SHARES[0])
+    if way == "removed":
+        snapshot = replace(snapshot, nodes={node_id(1): snapshot.nodes[node_id(1)]})
+    planned = plan_without_n2(snapshot, task_of("db"))
+    assert [type(action) for action in planned.actions] == [MoveTask]
 
 
 def test_autoscaling_adds_no_second_database_server_on_a_volume():
