@@ -104,6 +104,10 @@ def register(file: FileDescriptor) -> None:
             assert known is descriptor, descriptor.full_name
 
 
+register(node_pb2.DESCRIPTOR)
+register(backup_pb2.DESCRIPTOR)
+
+
 def to_bytes(value: object) -> bytes:
     """Serialize a dataclass as its protobuf message.
 

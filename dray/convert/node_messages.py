@@ -1,7 +1,6 @@
 """Converts the messages of the node-to-leader stream to protobuf and back.
 
-An unknown message, sent by a newer peer, is decoded as None. Importing this module registers the
-node messages, so the re-exported `to_bytes` and `from_bytes` accept them too.
+An unknown message, sent by a newer peer, is decoded as None.
 """
 
 from __future__ import annotations
@@ -11,14 +10,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, get_args
 
-from dray.api.v1 import backup_pb2, node_pb2
+from dray.api.v1 import node_pb2
 from dray.cluster.node_messages import AssignmentPush, Down, Up
-from dray.convert.codec import OneofConverter, from_proto, parse, register, to_bytes
+from dray.convert.codec import OneofConverter, from_proto, parse, to_bytes
 from dray.model import ProjectParts, TaskSpecEntry
 from dray.views import LogLine
-
-register(node_pb2.DESCRIPTOR)
-register(backup_pb2.DESCRIPTOR)
 
 NODE_TO_LEADER_CONVERTER: Final = OneofConverter[Up, node_pb2.SessionRequest](
     node_pb2.SessionRequest, get_args(Up)
