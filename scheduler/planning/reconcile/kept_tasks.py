@@ -5,8 +5,8 @@ stored first, which tells the node to keep the container. The slot's next task t
 provided that it goes to the same node. It is assigned once the node has stopped reporting the old
 one, so the rest of the planner sees a new task.
 
-In a project with Compose's names, a `docker start` of such a container starts its service. The node
-lets a startable one run and reports that, and `features/takeovers/engine_starts.py` scales it up.
+A `docker start` of such a container starts its service, if that has one replica. The node lets a
+startable one run and reports that, and `features/containers/engine_starts.py` scales it up.
 
 The record is deleted, and with it the container, when the slot's definition or node changes.
 """
@@ -99,13 +99,11 @@ def _update(
 ) -> KeptTask:
     """Return a kept task with its service's revision, and with whether a user may start it now."""
     record = context.snapshot.services[task.slot.service_key]
-    project = context.snapshot.projects.get(record.project)
     is_refused = task.is_start_refused and task.service_revision == target
     # One that has been started stays startable until it is assigned.
     is_single = record.stopped_replicas == 1 if record.spec.is_stopped else task.is_startable
     is_startable = (
         is_single
-        and bool(project and project.source and project.source.has_compose_names)
         and not (is_refused or record.spec.dray.singleton or context.is_drained(task.node_id))
         and not any(pin.is_held or pin.running_operation for pin in pins)
     )

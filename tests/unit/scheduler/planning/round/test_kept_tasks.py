@@ -12,7 +12,6 @@ from dray.model import (
     AttemptState,
     Availability,
     NodeCondition,
-    ProjectSource,
     ServiceKey,
     VolumeLoss,
 )
@@ -113,13 +112,6 @@ class Cluster(Leader):
         """Return the tasks that nodes are told to keep."""
         pushes = (build_assignment_push(self.snapshot, node) for node in self.snapshot.assignments)
         return {task_id for push in pushes for task_id in push.assignment.kept_task_ids}
-
-    def use_compose_names(self):
-        """Make the project one that `dray compose` has deployed."""
-        record = replace(
-            self.snapshot.projects["shop"], source=ProjectSource(has_compose_names=True)
-        )
-        self.snapshot = replace(self.snapshot, projects={"shop": record})
 
     def list_startable(self):
         """Return the tasks whose containers a user may start."""
@@ -415,19 +407,16 @@ def test_a_created_service_gets_one_container_and_starts_in_it():
 
 
 @pytest.mark.parametrize(
-    ("options", "is_named", "is_startable"),
+    ("options", "is_startable"),
     [
-        ("", True, True),
-        ("", False, False),
-        ("deploy: {replicas: 2}", True, False),
-        ("x-dray: {singleton: true}", True, False),
+        ("", True),
+        ("deploy: {replicas: 2}", False),
+        ("x-dray: {singleton: true}", False),
     ],
 )
-def test_docker_may_start_only_a_single_replica_with_a_name(options, is_named, is_startable):
+def test_docker_may_start_only_a_single_replica(options, is_startable):
     """A start of one container must not start others, or one that needs a lease."""
     cluster = Cluster(options)
-    if is_named:
-        cluster.use_compose_names()
     cluster.stop()
     assert cluster.list_kept()
     assert bool(cluster.list_startable()) == is_startable
@@ -437,7 +426,6 @@ def test_docker_may_not_start_a_container_whose_volume_or_node_is_busy():
     """Its writes would be lost in a move or a restore."""
     cluster = Cluster("volumes: ['data:/data']")
     [node] = cluster.locate().values()
-    cluster.use_compose_names()
     cluster.stop()
     cluster.set_pin(operation=VolumeOperation("1", "restore", "copying"))
     assert not cluster.list_startable()
@@ -451,7 +439,6 @@ def test_docker_may_not_start_a_container_whose_volume_or_node_is_busy():
 def test_a_refused_start_is_allowed_again_after_a_change():
     """Until then the node keeps the container stopped."""
     cluster = Cluster()
-    cluster.use_compose_names()
     cluster.stop()
     kept = cluster.snapshot.kept_tasks
     refused = {slot: replace(task, is_start_refused=True) for slot, task in kept.items()}
@@ -467,7 +454,6 @@ def test_a_container_that_a_user_has_started_waits_for_no_dependency():
     """It runs already, and would otherwise have no endpoint."""
     cluster = Cluster("depends_on: [db]", "db: {image: db}")
     before, db = cluster.locate("web"), cluster.snapshot.services[ServiceKey("shop", "db")]
-    cluster.use_compose_names()
     cluster.stop()
     cluster.snapshot = replace(cluster.snapshot, services={WEB: cluster.snapshot.services[WEB]})
     cluster.settle()
