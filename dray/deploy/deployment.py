@@ -27,7 +27,7 @@ from dray.deploy.images.build_graph import link_builds, order_builds_by_dependen
 from dray.deploy.images.image_pins import fetch_stored_services, fetch_tag_pins, pin_images
 from dray.deploy.images.node_tags import follow_docker_pulls
 from dray.deploy.images.prepull import prepull_images
-from dray.deploy.images.rebuilt_tags import Rebuild, describe_rebuilds, find_rebuilds
+from dray.deploy.images.rebuilt_tags import Rebuild, find_rebuilds
 from dray.deploy.local_files import fetch_cluster_facts, resolve_local_mounts
 from dray.deploy.node_gaps import collect_gap_warnings
 from dray.deploy.notes import (
@@ -229,28 +229,24 @@ class Deployment:
         self.notices.add(
             await list_unused_names(client, project, old_source, is_requested=is_requested)
         )
-        if self._options.has_compose_meaning:
-            self._recreated.update(item.service for item in self._rebuilds)
-        kept = (item for item in self._rebuilds if item.service not in self._recreated)
-        self.notices.add(describe_rebuilds(kept))
+        self._recreated.update(item.service for item in self._rebuilds)
         self._source_change = describe_source_change(name, old_source, self._source)
-        self._is_from_elsewhere = is_from_elsewhere(old_source, self._source)
+        self._is_from_elsewhere = bool(self._source_change) and await asyncio.to_thread(
+            is_from_elsewhere, old_source, self._source, self.directory, DiskFiles()
+        )
         self._source = inherit_remotes(old_source, self._source)
         return self._source_change
 
     def refuse_unmeant_replacement(self) -> None:
-        """Refuse to replace a project from other files, if only its directory names it.
+        """Refuse to replace a project from elsewhere, if only its directory names it.
 
         Call it after `prepare`, if no user can be asked.
 
         Raises:
             FailedPrecondition: The directory may have that name by chance.
         """
-        # Scripts for Compose deploy one project from changing sets of files.
-        is_other = self._is_from_elsewhere or (
-            bool(self._source_change) and not self._options.has_compose_meaning
-        )
-        if is_other and self.loaded.is_named_by_directory and not self._options.dry_run:
+        is_unmeant = self._is_from_elsewhere and self.loaded.is_named_by_directory
+        if is_unmeant and not self._options.dry_run:
             name = self.loaded.project.name
             raise FailedPrecondition(
                 f"nothing was changed: only the directory says that these files are project {name}",
@@ -273,10 +269,8 @@ class Deployment:
         """Return the images before and after a rebuild, once their nodes have tagged them."""
         if not self._rebuilds or self._options.dry_run:
             return ()
-        name, names_new = self.loaded.project.name, self._options.has_compose_meaning
-        return await keep_images(
-            client, name, self._rebuilds, self._output.warn, names_new=names_new
-        )
+        name = self.loaded.project.name
+        return await keep_images(client, name, self._rebuilds, self._output.warn, names_new=True)
 
     async def _use_stored_secrets(self, client: Client, deployed: ProjectSpec | None) -> None:
         services, filled = self.select_services().project.services, set[str]()
@@ -497,9 +491,8 @@ class Deployment:
 
     def _list_scaled_up(self) -> set[str]:
         """Return the services that are updated despite `--no-recreate`."""
-        if self._deployed is None or not self._options.has_compose_meaning:
-            return set()
-        return list_scaled_up(self._deployed.services, self._options.scale)
+        deployed = self._deployed.services if self._deployed else ()
+        return list_scaled_up(deployed, self._options.scale)
 
     async def _pin_images(
         self, client: Client, stored: Mapping[str, ServiceSpec], credentials: Mapping[str, bytes]
@@ -523,14 +516,7 @@ class Deployment:
         )
         tags = ProjectTags(pins, stored)
         if not options.no_recreate and options.pull != "always":
-            project = await follow_docker_pulls(
-                client,
-                project,
-                tags,
-                credentials,
-                self.notices,
-                on_any_cluster=options.has_compose_meaning,
-            )
+            project = await follow_docker_pulls(client, project, tags, credentials, self.notices)
         self._moved_tags = tags.find_moved_tags(project.services) if pins else {}
         return project
 

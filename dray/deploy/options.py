@@ -45,7 +45,6 @@ class DeployOptions:
     no_compare: bool = False
     no_start: bool = False
     uses_compose_names: bool = False  # the project's containers get them, also after a later `up`
-    has_compose_meaning: bool = False  # for `no_recreate` with `scale`, and for a `docker pull`
 
     def __post_init__(self) -> None:
         """Refuse options that contradict each other."""

@@ -17,6 +17,7 @@ from dray.model import ProjectSource
 _PART_BYTES_MAX: Final = SOURCE_BYTES_MAX // 3
 _REMOTES_BYTES_MAX: Final = SOURCE_BYTES_MAX // 4
 _PATH_OVERHEAD_BYTES: Final = 3  # protobuf's tag and length
+_YAML_SUFFIXES: Final = (".yaml", ".yml")
 
 
 def build_source(request: LoadRequest, files: FileSystem) -> ProjectSource:
@@ -98,12 +99,22 @@ def describe_source_change(project: str, old: ProjectSource | None, new: Project
     return f"project {project} was deployed from {before}, not from {now}"
 
 
-def is_from_elsewhere(old: ProjectSource | None, new: ProjectSource) -> bool:
-    """Return whether two sources differ in their repository or directory, and not only in files."""
+def is_from_elsewhere(
+    old: ProjectSource | None, new: ProjectSource, directory: str, files: FileSystem
+) -> bool:
+    """Return whether a project came from another repository or directory than `directory`.
+
+    Other files alone do not count: scripts for Compose deploy one project from changing sets.
+    """
     if old is None:
         return False
-    same_files = replace(new, files=old.files, env_files=old.env_files)
-    return bool(describe_source_change("", old, same_files))
+    if describe_source_change("", old, replace(new, files=old.files, env_files=old.env_files)):
+        return True
+    if old.git_remotes and new.git_remotes:
+        return False
+    # Without a repository, only the files that it had tell a directory from another one.
+    names = [name for name in old.files if name.endswith(_YAML_SUFFIXES) and name[0] != "…"]
+    return bool(names) and not any(files.exists(os.path.join(directory, name)) for name in names)
 
 
 def _are_same_files(old: tuple[str, ...], new: tuple[str, ...]) -> bool:

@@ -105,7 +105,6 @@ def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
         pull=pull,
         quiet_build=args.quiet_build or args.quiet,
         uses_compose_names=has_compose_meaning(args),
-        has_compose_meaning=has_compose_meaning(args),
     )
     try:
         environment = dict(context.settings.environment)

@@ -1,8 +1,7 @@
 """Notices a `docker pull` on the node where a deployment runs.
 
-With one node, that node's tag counts as it does under Compose. With several, one node's tag says
-nothing about the others, and another project may have set it, so the user is only told. Scripts
-for Compose mean that tag, so `dray compose` takes it on any cluster.
+That node's tag counts as it does under Compose, if its registry confirms the image, so that the
+other nodes can get it too. Otherwise the user is only told.
 """
 
 from __future__ import annotations
@@ -30,8 +29,6 @@ async def follow_docker_pulls(
     tags: ProjectTags,
     credentials: Mapping[str, bytes],
     notices: NoticeLog,
-    *,
-    on_any_cluster: bool = False,
 ) -> ProjectSpec:
     """Return a pinned project with the images that were pulled on this host, if it takes them."""
     pinned = [spec for spec in project.services if follows_tag(spec) and spec.image_pin]
@@ -56,7 +53,6 @@ async def follow_docker_pulls(
     candidates = [
         tag
         for tag, notice in others.items()
-        if on_any_cluster or facts.has_one_node
         if notices.is_new(notice) and tags.list_known_digests(tag)
     ]
     pins: dict[str, ImagePin] = {}

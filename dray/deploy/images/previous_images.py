@@ -41,7 +41,7 @@ async def keep_images(
 
     Args:
         names_new: The new revisions name their images too, so that they follow no further build
-            by themselves. That is for `dray compose`, whose every `up` looks for one.
+            by themselves. That is for `up`, which looks for one each time.
     """
     old = {(item.node, item.tag, item.old_id) for item in rebuilds if item.old_id}
     for node, tag, image_id in sorted(old):

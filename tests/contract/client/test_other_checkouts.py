@@ -181,6 +181,6 @@ async def test_another_repository_cannot_change_the_project_by_mistake(tmp_path,
         assert (await run_command(made, "up", "-d", "-p", "docker"))[0] == 0
         await asyncio.to_thread((tmp_path / "wiki/docker/staging.env").touch)
         other_files = ("up", "-d", "--env-file", "staging.env")
-        assert (await run_command(made, *other_files))[0] == 1
-        assert (await run_command(made, *other_files, "--yes"))[0] == 0
+        status, _, err = await run_command(made, *other_files)
+        assert (status, "not from compose.yaml with staging.env" in err) == (0, True)
         assert (await run_command(made, "down", "-dv", "-p", "docker"))[0] == 0

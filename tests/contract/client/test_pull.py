@@ -181,14 +181,11 @@ async def test_a_new_service_gets_the_projects_image_and_a_policy_moves_it_for_a
         assert await shop.up() == [THREE, THREE]
 
 
-@pytest.mark.parametrize("has_one_node", [True, False])
-async def test_up_takes_a_docker_pull_on_its_node_or_says_that_it_does_not(
-    tmp_path, monkeypatch, has_one_node
-):
+async def test_up_takes_a_docker_pull_on_its_node_or_says_that_it_does_not(tmp_path, monkeypatch):
     """The node's tag stays behind after `dray pull`, and that is no pull."""
 
     async def fetch_facts(*_):
-        return ClusterFacts(None, ("n1", "", ""), has_one_node, False)
+        return ClusterFacts(None, ("n1", "", ""), False, False)
 
     monkeypatch.setattr(node_tags, "fetch_cluster_facts", fetch_facts)
     async with deployed_shop(tmp_path) as shop:
@@ -198,8 +195,9 @@ async def test_up_takes_a_docker_pull_on_its_node_or_says_that_it_does_not(
             assert await shop.up() == [TWO, TWO]
             assert "is not used" not in shop.err
         shop.node_tags[TAG] = shop.registry[TAG] = THREE
-        assert await shop.up() == [THREE if has_one_node else TWO] * 2
-        assert ("is not used" in shop.err) is not has_one_node
+        assert (await shop.up(), "is not used" in shop.err) == ([THREE, THREE], False)
+        shop.node_tags[TAG] = f"sha256:{'4' * 64}"  # the registry does not confirm it
+        assert (await shop.up(), "is not used" in shop.err) == ([THREE, THREE], True)
 
 
 async def test_the_write_of_tags_is_checked_repeatable_and_bounded(monkeypatch):

@@ -9,7 +9,12 @@ from dray.compose import LoadRequest
 from dray.convert import to_proto
 from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.deploy.git_remotes import normalize_remote
-from dray.deploy.source import build_source, describe_source_change, inherit_remotes
+from dray.deploy.source import (
+    build_source,
+    describe_source_change,
+    inherit_remotes,
+    is_from_elsewhere,
+)
 from dray.files import DiskFiles
 from dray.model import ProjectSource
 
@@ -138,3 +143,20 @@ def test_a_worktree_has_its_repositorys_remotes_and_an_export_keeps_the_stored_o
     exported = clone(tmp_path / "long", origin="a.test:" + "x" * 3000)
     assert not describe_source_change("shop", main, exported)
     assert inherit_remotes(main, exported).git_remotes == ("a.test/shop",)
+
+
+@pytest.mark.parametrize(
+    ("old", "remotes", "expected"),
+    [
+        (ProjectSource(("base.yaml", "gone.yaml")), (), False),
+        (ProjectSource(("-", "…/generated.yaml")), (), False),
+        (ProjectSource(("gone.yaml",)), (), True),
+        (ProjectSource(("gone.yaml",), git_remotes=("a.test/shop",)), ("a.test/shop",), False),
+        (ProjectSource(("base.yaml",), git_remotes=("a.test/wiki",)), ("a.test/shop",), True),
+    ],
+)
+def test_other_files_are_from_elsewhere_only_in_another_directory(old, remotes, expected):
+    """Without a repository, the earlier files identify the directory."""
+    new = ProjectSource(("prod.yaml",), git_remotes=remotes)
+    disk = SimpleNamespace(exists={"/app/base.yaml"}.__contains__)
+    assert is_from_elsewhere(old, new, "/app", disk) is expected
