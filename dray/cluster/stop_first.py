@@ -3,16 +3,29 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from typing import Final
 
-from dray.data.databases import has_database_files
-from dray.model import NetworkMode, PublishedPort, PublishMode, ServiceSpec
+from dray.data.databases import find_database_mounts, has_database_files
+from dray.data.kinds import DataKind, classify_mount, writes_named_data
+from dray.model import (
+    GLOBAL_KINDS,
+    MountKind,
+    NetworkMode,
+    PublishedPort,
+    PublishMode,
+    ServiceSpec,
+    VolumeSpec,
+)
+from dray.templates.swarm import ValueScope, value_scope
 
 # Devices that any number of programs have open at once.
 _SHAREABLE_DEVICE_PATTERN: Final = re.compile(
     r"/dev/(null|zero|full|u?random|tty|fuse|kvm|kfd|vhost-net|vhost-vsock|net/tun|dri(/.*)?"
     r"|nvidia.*|dxg|snd(/.*)?|shm)|.*=.*"
 )
+_SOCKET_SUFFIXES: Final = (".sock", ".socket")
+_TASK_PLACEHOLDER_PATTERN: Final = re.compile(r"\.Task\.(ID|Name)\b")
 
 
 def stop_first_reason(service: ServiceSpec) -> str:
@@ -33,11 +46,39 @@ def stop_first_reason(service: ServiceSpec) -> str:
     port = next((port for port in service.ports if _is_fixed_host_port(port)), None)
     if port is not None:
         return f"both would have port {port.published} of the node (mode: host)"
-    if has_database_files(task.container):
-        return "both would write to the files of one database"
+    if has_database_files(task.container) and not find_database_mounts(task.container):
+        return "the new task inherits the anonymous volume of its database"
     devices = (mapping.source for mapping in task.container.devices)
     device = next((path for path in devices if not _SHAREABLE_DEVICE_PATTERN.fullmatch(path)), "")
     return f"both would use {device}" if device else ""
+
+
+def describe_second_writer(service: ServiceSpec, volumes: Collection[VolumeSpec]) -> str:
+    """Return why a second task would write to files that a replica has to itself; or "".
+
+    Replicas that share their files already have several writers, by their user's choice.
+
+    Args:
+        volumes: Those that the project declares.
+    """
+    container = service.task.container
+    is_apart = service.mode.kind in GLOBAL_KINDS or service.placement.replicas_per_node_max == 1
+    is_single = service.mode.kind not in GLOBAL_KINDS and service.replicas_most <= 1
+    for mount in filter(writes_named_data, container.mounts):
+        declared = volumes if mount.kind is MountKind.VOLUME else ()
+        volume = next((volume for volume in declared if volume.key == mount.source), None)
+        kind, name = classify_mount(mount, volume), volume.name if volume else mount.source
+        is_socket = kind is DataKind.HOST_PATH and name.endswith(_SOCKET_SUFFIXES)
+        is_always_new = container.placeholders and _TASK_PLACEHOLDER_PATTERN.search(name)
+        if kind is DataKind.TMPFS_VOLUME or is_socket or is_always_new:
+            continue
+        has_own_name = container.placeholders and value_scope(name) is not ValueScope.SERVICE
+        if has_own_name or (is_apart and not kind.is_remote):
+            return f"both would write to {mount.target} (to overlap, mount it read-only)"
+        if is_single:
+            way_out = "mount it read-only or run several replicas"
+            return f"both would write to {mount.target} (to overlap, {way_out})"
+    return ""
 
 
 def _is_fixed_host_port(port: PublishedPort) -> bool:

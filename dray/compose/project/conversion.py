@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Final
 
-from dray.cluster.stop_first import stop_first_reason
+from dray.cluster.stop_first import describe_second_writer, stop_first_reason
 from dray.compose.checks.engine import engine_problems
 from dray.compose.project.containers.container import default_image_name
 from dray.compose.project.contradictions import report_contradictions
@@ -190,25 +190,29 @@ def _dropped_key_warnings(state: ConversionState, dropped: list[UnappliedKey]) -
 
 
 def _forced_stop_first_warnings(state: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
-    """Yield each `order: start-first` of a service whose old task has to stop first."""
+    """Yield each setting that asks for an overlap, although the old task has to stop first."""
     for service in project.services:
-        reason = stop_first_reason(service)
+        reason = stop_first_reason(service) or describe_second_writer(service, project.volumes)
         orders = {"update_config": service.update.order, "rollback_config": service.rollback.order}
         for key, order in orders.items():
             if reason and order is UpdateOrder.START_FIRST:
                 path = ("services", service.name, "deploy", key, "order")
                 yield state.make_problem(path, f"the old task stops first: {reason}")
+        if (canary := service.dray.canary) and reason and not stop_first_reason(service):
+            key = "blue_green" if canary.is_blue_green else "canary"
+            where = ("services", service.name, X_DRAY_KEY, key)
+            yield state.make_problem(where, f"the old task stops first instead: {reason}")
 
 
 def _data_risk_warnings(state: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
-    """Yield the settings with which an update can lose or corrupt the data in a volume."""
+    """Yield the settings with which an update can lose the data in an anonymous volume."""
     for service in project.services:
         mounts = service.task.container.mounts
         written = [
             mount for mount in mounts if mount.kind is MountKind.VOLUME and not mount.read_only
         ]
-        overlaps = service.update.order is UpdateOrder.START_FIRST and not stop_first_reason(
-            service
+        overlaps = service.update.order is UpdateOrder.START_FIRST and not (
+            stop_first_reason(service) or describe_second_writer(service, project.volumes)
         )
         if any(not mount.source for mount in written) and (
             overlaps or project.name == STANDALONE_SERVICES_PROJECT
@@ -220,10 +224,6 @@ def _data_risk_warnings(state: ConversionState, project: ProjectSpec) -> Iterato
                 "and a single replica with data in them is stopped first"
             )
             yield state.make_problem(("services", service.name, "volumes"), message)
-        if overlaps and any(mount.source for mount in written):
-            message = "old and new tasks would share a writable volume; a database needs stop-first"
-            path = ("services", service.name, "deploy", "update_config", "order")
-            yield state.make_problem(path, message)
 
 
 def _is_already_reported(state: ConversionState, finding: UnappliedKey) -> bool:

@@ -104,6 +104,8 @@ from dray.scheduler.planning.reconcile.task_limits import (
     task_capacity_bound,
 )
 from dray.scheduler.planning.reconcile.update_order import (
+    choose_standing_order,
+    find_file_conflict,
     get_listening_ports,
     with_stop_first_reason,
     with_update_order,
@@ -190,7 +192,7 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
     base = DesiredSlot(
         SlotKey(key.project, key.service, 0),
         target_record.revision,
-        update_order=record.spec.update.order,
+        update_order=choose_standing_order(context.snapshot, record, target_record.spec),
         is_singleton=record.spec.dray.singleton,
         spec=target_record.spec,
         volumes_to_pin=pinning.volumes_to_pin,
@@ -578,15 +580,15 @@ def _start_task_alongside(
 def _needs_canary(
     context: PlanningContext, record: ServiceRecord, last: RolloutVerdict | None
 ) -> bool:
-    """Return whether an update introduces an unproven revision, which calls for a canary.
+    """Return whether an update introduces an unproven revision, and a canary can run.
 
     A revert is proven, and so is a mere restart, unless its own update is unfinished.
     """
-    if record.reverted_from:
+    key = ServiceKey(record.project, record.spec.name)
+    if record.reverted_from or find_file_conflict(context.snapshot, key, record.spec):
         return False
     if last is None or last.state is RolloutState.COMPLETED:
         return not record.is_restart
-    key = ServiceKey(record.project, record.spec.name)
     return not context.are_revisions_equivalent(key, last.from_revision, record.revision)
 
 

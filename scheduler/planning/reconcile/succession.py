@@ -3,14 +3,14 @@
 The order of an update covers only one slot of one service. But a volume also passes from a service
 that was removed, renamed, stopped or changed to another one, even in another project.
 
-Services that share a volume do not wait for each other, and neither does a start-first update. Only
-database servers always take turns.
+Services and replicas that share a volume do not wait for each other, unless they are database
+servers.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 from dray.model import ServiceKey, ServiceRecord, UpdateOrder
@@ -58,9 +58,6 @@ def wait_for_predecessors(context: PlanningContext, key: ServiceKey, plan: Servi
         assert isinstance(action, CreateTask | MoveTask), action
         reason: Reason | None = None
         for writer in writers.list_for(action):
-            if _must_stop_first(action, writer):
-                assert isinstance(action, MoveTask), action
-                action = replace(action, order=UpdateOrder.STOP_FIRST)
             reason = reason or _explain_wait(context, action, writer)
         if reason and not _only_stops_old_task(context, action):
             waits.append(reason)
@@ -69,12 +66,6 @@ def wait_for_predecessors(context: PlanningContext, key: ServiceKey, plan: Servi
     plan.start_actions = allowed
     if waits:
         plan.add_note(key, waits[0])
-
-
-def _must_stop_first(action: CreateTask | MoveTask, writer: _Writer) -> bool:
-    """Return whether a server would start before its own old task stops, as in a drain."""
-    is_own = isinstance(action, MoveTask) and action.old_task_id == writer.item.task.task_id
-    return is_own and writer.is_rival_server and action.reason is not ActionReason.CANARY_STARTED
 
 
 def _only_stops_old_task(context: PlanningContext, action: CreateTask | MoveTask) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import Final
 
-from dray.cluster.stop_first import stop_first_reason
+from dray.cluster.stop_first import describe_second_writer, stop_first_reason
 from dray.data.databases import is_store
 from dray.model import (
     GLOBAL_KINDS,
@@ -59,7 +59,11 @@ def with_update_order(
         context, key, slot.spec or record.spec, is_rollback=is_restoring
     )
     policy = record.spec.rollback if is_restoring else record.spec.update
-    if reason == _NO_MEMORY or (reason and policy.order is UpdateOrder.START_FIRST):
+    asks_for_overlap = policy.order is UpdateOrder.START_FIRST
+    skips_canary = record.spec.dray.canary and not verdict.canary and not is_restoring
+    if skips_canary and (conflict := find_file_conflict(context.snapshot, key, record.spec)):
+        reason, asks_for_overlap = conflict, True
+    if reason == _NO_MEMORY or (reason and asks_for_overlap):
         add_note(StopFirstRequired(reason))
     is_rollback = verdict.state is RolloutState.ROLLING_BACK
     is_only_replica = len(context.assigned_tasks.get(key, {})) == 1
@@ -92,9 +96,7 @@ def choose_update_order(
     spec = context.snapshot.services[key].spec
     policy = spec.rollback if is_rollback else spec.update
     if policy.order is UpdateOrder.START_FIRST:  # the file wins, unless that cannot work
-        reason = stop_first_reason(spec)
-        if not reason and list_anonymous_volumes(context.snapshot, key.project, target):
-            reason = "both would write to the data in one anonymous volume"
+        reason = stop_first_reason(spec) or find_file_conflict(context.snapshot, key, target)
         return UpdateOrder.STOP_FIRST if reason else UpdateOrder.START_FIRST, reason
     asks_for_stop_first = any(
         not given.has_default_order and given.order is UpdateOrder.STOP_FIRST
@@ -107,6 +109,25 @@ def choose_update_order(
     if not _has_memory_for_both(context, key, target):
         return UpdateOrder.STOP_FIRST, _NO_MEMORY
     return UpdateOrder.START_FIRST, ""
+
+
+def choose_standing_order(
+    snapshot: Snapshot, record: ServiceRecord, target: ServiceSpec
+) -> UpdateOrder:
+    """Return the order outside a rollout, as in a move, or in a start that follows a stop."""
+    order, key = record.spec.update.order, ServiceKey(record.project, record.spec.name)
+    has_conflict = order is UpdateOrder.START_FIRST and find_file_conflict(snapshot, key, target)
+    return UpdateOrder.STOP_FIRST if has_conflict else order
+
+
+def find_file_conflict(snapshot: Snapshot, key: ServiceKey, target: ServiceSpec) -> str:
+    """Return why a new task would be a second writer of its replica's files; or ""."""
+    project = snapshot.projects.get(key.project)
+    if reason := describe_second_writer(target, project.spec.volumes if project else ()):
+        return reason
+    if list_anonymous_volumes(snapshot, key.project, target):
+        return "both would write to the data in one anonymous volume"
+    return ""
 
 
 def get_listening_ports(snapshot: Snapshot, key: ServiceKey) -> Iterable[int]:

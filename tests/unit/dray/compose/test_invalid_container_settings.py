@@ -145,11 +145,10 @@ def test_a_refusal_names_its_file_position() -> None:
         ({"ports": [{"target": 80, "mode": "host"}]}, ""),
         ({"devices": [{"source": "/dev/net/tun"}, {"source": "/dev/dri"}]}, ""),
         ({"devices": [{"source": "vendor.com/class=device"}]}, ""),
-        ({"image": "docker.io/library/postgres:17"}, "one database"),
+        ({"image": "docker.io/library/postgres:17"}, "its database"),
         ({"image": "postgres", "tmpfs": ["/var/lib/postgresql/data"]}, ""),
-        ({"volumes": [{"type": "bind", "source": "/db", "target": "/data/db"}]}, "one database"),
         ({"image": "redis:8"}, ""),
-        ({"image": "redis", "volumes": [{"type": "volume", "target": "/data"}]}, "one database"),
+        ({"image": "redis", "volumes": [{"type": "volume", "target": "/data"}]}, "its database"),
     ],
 )
 def test_exclusive_resources_force_stop_first_updates(service: dict[str, Any], text: str) -> None:
@@ -174,11 +173,44 @@ def test_exclusive_resources_force_stop_first_updates(service: dict[str, Any], t
     ],
 )
 def test_start_first_with_a_writable_named_or_anonymous_volume_gets_a_note(mount, order, paths):
-    """With start-first, two tasks write a named volume, and an anonymous one is not inherited."""
+    """A named volume overrides start-first, and an anonymous one is not inherited with it."""
     volumes = [{"type": "volume", "target": "/data", **mount}]
     config = a_config({"volumes": volumes, "deploy": {"update_config": {"order": order}}})
     found = project_of({**config, "volumes": {"data": {"name": "shop_data"}}})
     assert [note.path for note in found.ignored_keys] == paths
+
+
+@pytest.mark.parametrize(
+    ("source", "deploy", "stops_first"),
+    [
+        ("/srv/data", {}, True),
+        ("share", {}, True),
+        ("data", {"replicas": 2}, False),
+        ("numbered", {"replicas": 2}, True),
+        ("data", {"mode": "global"}, True),
+        ("share", {"mode": "global"}, False),
+        ("/srv/data", {"replicas": 2, "placement": {"max_replicas_per_node": 1}}, True),
+        ("fresh", {}, False),
+        ("memory", {}, False),
+        ("/var/run/docker.sock", {}, False),
+        ("/home/ann/agent.sock", {}, False),
+        ("/dev/snd", {}, False),
+    ],
+)
+def test_files_that_a_replica_has_to_itself_override_start_first(source, deploy, stops_first):
+    """Sockets, devices and memory are no such files."""
+    mount = {"type": "bind" if source[0] == "/" else "volume", "source": source, "target": "/data"}
+    deploy = deploy | {"rollback_config": {"order": "start-first"}}
+    volumes = {
+        "data": {"name": "data"},
+        "share": {"name": "share", "driver_opts": {"type": "nfs", "device": ":/x"}},
+        "numbered": {"name": "data-{{.Task.Slot}}"},
+        "fresh": {"name": "data-{{.Task.ID}}"},
+        "memory": {"name": "memory", "driver_opts": {"type": "tmpfs", "device": "tmpfs"}},
+    }
+    found = project_of(a_config({"volumes": [mount], "deploy": deploy}) | {"volumes": volumes})
+    notes = [note.path for note in found.ignored_keys if "would write to /data" in note.message]
+    assert notes == ["services.web.deploy.rollback_config.order"] * stops_first
 
 
 def test_a_one_letter_volume_name_is_refused_as_a_windows_drive() -> None:

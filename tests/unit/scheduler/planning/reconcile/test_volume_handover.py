@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import NodeCondition, ServiceKey
+from dray.model import NodeCondition, ServiceKey, UpdateOrder
 from dray.scheduler.commands.core import projects
 from dray.scheduler.planning.reconcile import (
     MoveTask,
@@ -78,24 +78,50 @@ def test_a_service_that_replaces_no_writer_starts_at_once(old, new):
     assert "b" in list_started(plan(deploy(old, new), task_of("a")))
 
 
-def test_a_start_first_update_starts_while_old_tasks_still_use_the_volume():
-    """Also while a service that it has shared the volume with is removed."""
-    web = f"{DATA}, {START_FIRST}"
+def test_replicas_that_share_a_volume_are_updated_start_first():
+    """Also while a service that they have shared the volume with is removed."""
+    web = f"{DATA}, scale: 2, {START_FIRST}"
     snapshot = deploy({"web": web, "worker": DATA}, {"web": web.replace("app", "app:2")})
-    assert list_started(plan(snapshot, task_of("web"), task_of("worker", 2))) == ["web"]
+    planned = plan(snapshot, task_of("web"), task_of("worker", 2))
+    assert [a.order for a in planned.actions if isinstance(a, MoveTask)] == [
+        UpdateOrder.START_FIRST
+    ]
 
 
-def test_a_start_first_database_waits_for_its_stopping_task_before_restarting():
+@pytest.mark.parametrize("service", [POSTGRES, DATA])
+@pytest.mark.parametrize(
+    "overlap",
+    [
+        START_FIRST,
+        f"{START_FIRST}, x-dray: {{volume_loss: accept}}",
+        "x-dray: {canary: {steps: [50]}}",
+        "x-dray: {blue_green: true}",
+    ],
+)
+def test_the_only_writer_of_a_volume_stops_first_whatever_its_file_asks_for(service, overlap):
+    """A note names the mount and the way out."""
+    web = f"{service}, {overlap}"
+    planned = plan(deploy({"web": web}, {"web": f"{web}, user: new"}), task_of("web"))
+    assert [action.order for action in planned.actions] == [UpdateOrder.STOP_FIRST]
+    target = "/data" if service == DATA else "/var/lib/postgresql/data"
+    assert (
+        f"the update stops old tasks first: both would write to {target} (to overlap, mount it "
+        "read-only or run several replicas)"
+    ) in [note.message for note in planned.notes]
+
+
+@pytest.mark.parametrize("service", [POSTGRES, DATA])
+def test_the_only_writer_waits_for_its_stopping_task_before_it_starts_again(service):
     """Even if its file asks for start-first."""
-    snapshot = deploy({"db": f"{POSTGRES}, {START_FIRST}"})
+    snapshot = deploy({"db": f"{service}, {START_FIRST}"})
     assert not list_started(plan(snapshot, task_of("db", stop=True)))
 
 
 @pytest.mark.parametrize("service", [POSTGRES, DATA])
 @pytest.mark.parametrize("volume", SHARES)
 def test_a_writer_of_a_share_leaves_a_node_stop_first(service, volume):
-    """Whatever its program."""
-    snapshot = deploy({"db": service}, volume=volume)
+    """Whatever its program and its order."""
+    snapshot = deploy({"db": f"{service}, {START_FIRST}"}, volume=volume)
     planned = plan(snapshot, task_of("db"), pin=None, condition=NodeCondition.ISOLATED)
     assert [type(action) for action in planned.actions] == [MoveTask]
     assert not list_started(planned)
