@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from dray.cli.base.arguments import add_timeout_flag
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.cli.terminal.confirm import ask_yes_no
+from dray.cli.terminal.confirm import require_confirmation
 from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
@@ -98,10 +98,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             "tasks stop here, and start elsewhere half a minute later. To move them first, "
             f"run on another node: dray node drain {node.name}"
         )
-    if sys.stdin.isatty() and not args.yes:
+    if sys.stdin.isatty() or not args.force:  # in a script, --force says that it is meant
         lost = " and volumes" if args.volumes else ""
-        if not ask_yes_no(context, f"Stop dray's containers{lost} here, and leave the cluster?"):
-            return ExitCode.REFUSED
+        question = f"Stop dray's containers{lost} here, and leave the cluster?"
+        require_confirmation(args, context, question)
     can_ask = bool(node.node_id) and not (original or is_unreachable)
     facts = _record_volumes(context, layout, node, can_ask=can_ask)
     result = asyncio.run(leaving.leave())

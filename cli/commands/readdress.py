@@ -92,7 +92,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 def _confirm_without_other_managers(others: str, context: Context) -> bool:
     """Ask for confirmation: this node cannot know what the other managers have done."""
     if not sys.stdin.isatty():
-        return True
+        raise UsageError(
+            f"confirmation is needed to continue without {others}, and this is not a terminal",
+            hint="add --yes if none of them runs at a new address",
+        )
     return ask_yes_no(
         context,
         f"{others}: are you sure that none of them runs at a new address? If one is, this "

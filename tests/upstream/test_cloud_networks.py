@@ -56,7 +56,7 @@ def test_hosts_with_a_public_default_route_join_by_private_address(lab_factory: 
         cluster.dray(second, "readdress")
         assert [node["address"] for node in cluster.json(first, "node", "ls")] == addresses
 
-        cluster.dray(second, "leave")
+        cluster.dray(second, "leave", "--yes")
         code, output = run_dray(second, "init")
         assert code == 0, output
         assert "address    203.0.113.12 " in output

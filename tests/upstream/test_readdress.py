@@ -35,7 +35,7 @@ def test_the_cluster_recovers_after_all_addresses_change(lab_factory: LabFactory
 
         lab.move()
         assert "no manager responds" in made.dray(third, "readdress", check=False)
-        told = made.dray(first, "readdress", "--alone")
+        told = made.dray(first, "readdress", "--alone", "--yes")
         assert f"on every other node: dray readdress {first.address}" in told
         for host in (second, third):
             made.dray(host, "readdress", first.address)
@@ -60,7 +60,7 @@ def test_two_managers_regain_quorum_after_one_is_readdressed(lab_factory: LabFac
         made.dray(first, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
         second.move(f"{first.address}0")
         # The flag is a mistake here, and harmless.
-        assert "on every other node" not in made.dray(second, "readdress", "--alone")
+        assert "on every other node" not in made.dray(second, "readdress", "--alone", "--yes")
         wait_for(lambda: _is_whole(made, lab), "both machines are ready", deadline_s=120.0)
         wait_for_tunnels(lab, "web")
 

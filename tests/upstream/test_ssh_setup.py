@@ -136,7 +136,7 @@ def test_cloud_init_user_data_passes_the_schema_check_and_joins_a_host(world):
 
 def test_a_worker_behind_nat_is_added_over_ssh(world):
     """Only the managers open ports for it, and to everyone."""
-    world.on(4, "dray leave")
+    world.on(4, "dray leave --yes")
     world.on(4, "ufw allow ssh && ufw --force enable")
     world.on(1, "ufw delete allow from 192.0.2.4")
     assert "inside WireGuard" in world.dray(f"node add --yes --behind-nat {N4}")

@@ -135,7 +135,7 @@ class Moves(Story):
     def _move_all(self) -> None:
         self._out.say("all machines get new addresses")
         before, (first, *others) = self._containers(), self._machines.all
-        self._at_new_address(first, "dray readdress --alone", *others)
+        self._at_new_address(first, "dray readdress --alone --yes", *others)
         for machine in others:
             self._type(machine, f"dray readdress {first.address}", is_for_all=True)
         name = "$(dray context ls | awk '$2 == \"*\" {print $1}')"

@@ -41,7 +41,8 @@ class Reboots(Durability):
         self._out.say("a network is admitted and removed; this computer locks itself out and in")
         self._outside("dray cluster allow 198.51.100.0/24")
         expect(all("198.51.100" in text for text in self._on_each("ufw status")), "no rule")
-        self._outside("dray cluster allow --remove 198.51.100.0/24 && dray cluster allow --remove")
+        self._outside("dray cluster allow --remove 198.51.100.0/24")
+        self._outside("dray cluster allow --remove --yes")
         expect(
             not any("198.51.100" in text for text in self._on_each("ufw status")), "a rule stays"
         )

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import sys
 from collections.abc import Sequence
 
 from dray.cli.base.connection import open_client
 from dray.cli.base.context import Context
-from dray.cli.terminal.confirm import ask_yes_no
+from dray.cli.terminal.confirm import require_confirmation
 from dray.cli.workflows.remote.core.firewall import is_admitted, list_client_rules
 from dray.cli.workflows.remote.setup_steps import (
     Host,
@@ -67,9 +66,10 @@ async def _fetch_managers(context: Context) -> tuple[str, dict[str, str] | None]
 
 
 def _confirm_lockout(args: argparse.Namespace, context: Context, hosts: Sequence[Host]) -> None:
-    """Warn if the removal shuts this computer out; only a terminal is asked.
+    """Ask for confirmation if the removal shuts this computer out.
 
     Raises:
+        UsageError: There is no terminal, and `--yes` was not given.
         FailedPrecondition: The user declined.
     """
     closing = [host for host in hosts if not host.problems and _locks_out(host, args.sources)]
@@ -81,9 +81,7 @@ def _confirm_lockout(args: argparse.Namespace, context: Context, hosts: Sequence
         f"{', '.join(host.session.destination for host in closing)}; "
         "`dray cluster allow` admits it again, over ssh"
     )
-    is_terminal = sys.stdin.isatty() and context.err.isatty()
-    if is_terminal and not args.yes and not ask_yes_no(context, "Remove it?"):
-        raise FailedPrecondition("nothing was changed")
+    require_confirmation(args, context, "Remove it?")
 
 
 def _locks_out(host: Host, sources: Sequence[str]) -> bool:

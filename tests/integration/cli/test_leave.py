@@ -83,7 +83,7 @@ def changed(before: dict[str, list[str]], after: dict[str, list[str]]) -> dict[s
 
 def leave(host: Host, *flags: str) -> tuple[int, str]:
     """Run the command as root types it there; return its status and all that it said."""
-    done = host.exec([*DRAY, "leave", *flags], check=False, timeout_s=120)
+    done = host.exec([*DRAY, "leave", "--yes", *flags], check=False, timeout_s=120)
     return done.returncode, done.stdout + done.stderr
 
 
@@ -176,11 +176,11 @@ def test_managers_can_leave_but_the_last_needs_force(
 
         assert "dray-wg1" in second.exec(["ip", "link"]).stdout
 
-        status, said = dray(second, "leave")
+        status, said = dray(second, "leave", "--yes")
         assert status == 0, said
         status, said = dray(first, "node", "ls")
         assert (status, second.name in said) == (0, False), said
-        status, said = dray(first, "leave")
+        status, said = dray(first, "leave", "--yes")
         assert (status, "only manager" in said) == (1, True), said
         status, said = dray(first, "leave", "--force")
         assert status == 0, said

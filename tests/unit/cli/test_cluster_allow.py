@@ -16,7 +16,7 @@ from dray.cli.base.context import Context
 from dray.cli.base.settings import CliSettings
 from dray.cli.parser.builder import build_parser
 from dray.cli.workflows.remote import api_firewall
-from dray.errors import FailedPrecondition
+from dray.errors import FailedPrecondition, UsageError
 
 OWN, NETWORK, OTHER = "192.0.2.7", "192.0.2.0/24", "198.51.100.7"
 
@@ -55,7 +55,7 @@ def remove(monkeypatch, tmp_path):
         context = Context(settings, io.StringIO(), stream())
         command = ["cluster", "allow", "--remove", *words]
         args = await asyncio.to_thread(lambda: build_parser().parse_args(command))
-        with pytest.raises(FailedPrecondition) if answer == "n" else contextlib.nullcontext():
+        with contextlib.suppress(FailedPrecondition if answer == "n" else UsageError):
             await api_firewall.allow_clients(args, context)
         return context.err.getvalue(), setup.run.called
 
@@ -74,10 +74,11 @@ def remove(monkeypatch, tmp_path):
         ((OTHER,), (OTHER,), False),
     ],
 )
-async def test_a_script_is_warned_and_not_asked(remove, allowed, removed, is_shut_out):
+async def test_a_script_does_not_shut_itself_out_without_yes(remove, allowed, removed, is_shut_out):
     """Only if no other rule admits its address."""
     messages, is_changed = await remove(allowed, *removed)
-    assert ("last rule" in messages, "[y/N]" in messages, is_changed) == (is_shut_out, False, True)
+    assert ("last rule" in messages, is_changed) == (is_shut_out, not is_shut_out)
+    assert (await remove(allowed, *removed, "--yes"))[1]
 
 
 @pytest.mark.parametrize(
