@@ -1,7 +1,7 @@
 """Deploy a project, or update it from its Compose file, and wait until it runs.
 
-Flags that follow the logs keep it in the foreground until the containers exit. Services that have
-exited then run again, and Ctrl-C stops the services.
+Services that have exited, such as migrations, run again. Flags that follow the logs keep it in the
+foreground until the containers exit, and Ctrl-C then stops the services.
 """
 
 from __future__ import annotations
@@ -35,7 +35,6 @@ from dray.errors import FailedPrecondition, InvalidCompose, UsageError
 if TYPE_CHECKING:
     from dray.cli.workflows.file_sync.core import WatchRule
     from dray.cli.workflows.foreground.session import Foreground
-    from dray.cli.workflows.services.exited import ExitedServices
     from dray.client import Client
     from dray.deploy.deployment import Deployment
     from dray.deploy.rollout.progress import RolloutTracker
@@ -325,22 +324,18 @@ async def _renew_volumes(
     await discard_anonymous_volumes(client, context, args, project, names)
 
 
-async def _prepare_exited(
+async def _prepare_foreground(
     args: argparse.Namespace, context: Context, deployment: Deployment, client: Client
-) -> tuple[Foreground | None, ExitedServices]:
-    """Return what follows an attached `up`, and the exited services that run again."""
-    from dray.cli.workflows.services.exited import ExitedServices, find_exited_services
+) -> tuple[Foreground | None, Collection[str]]:
+    """Return what follows an attached `up`, and the exited services that get new containers."""
+    if not args.is_attached:
+        return None, ()
+    from dray.cli.workflows.foreground.session import Foreground
 
-    if args.is_attached:
-        from dray.cli.workflows.foreground.session import Foreground
-
-        foreground = Foreground(client, context, args, deployment.loaded)
-        exited = ExitedServices(replaced=frozenset(await foreground.prepare()))
-        deployment.loaded = foreground.adapt(deployment.loaded)
-        return foreground, exited
-    if has_compose_meaning(args) and not (deployment.is_first or args.no_start):
-        return None, await find_exited_services(client, deployment.loaded.project)
-    return None, ExitedServices()
+    foreground = Foreground(client, context, args, deployment.loaded)
+    exited = await foreground.prepare()
+    deployment.loaded = foreground.adapt(deployment.loaded)
+    return foreground, exited
 
 
 async def _apply(
@@ -355,13 +350,13 @@ async def _apply(
         from dray.cli.workflows.ingress import auto_enable
 
         needs_proxies = await auto_enable.is_awaiting_host_name(client)
-    foreground, exited = await _prepare_exited(args, context, deployment, client)
+    foreground, exited = await _prepare_foreground(args, context, deployment, client)
     hooks = await HookWatch.begin(client, project.name) if deployment.has_pre_stop else None
     renew = partial(_renew_volumes, client, context, args, project.name)
     reply = await deployment.apply(
         client,
         expects_proxies=needs_proxies,
-        rerun=exited.replaced,
+        rerun=exited,
         before_write=renew if args.renew_anon_volumes else None,
     )
     # Imported only now, so that the deployment does not wait for the reporting code.
@@ -374,10 +369,6 @@ async def _apply(
     if args.dry_run:
         return _print_dry_run_plan(context, project, reply, show_values=show_values)
     proxies = await auto_enable.start_proxies(client, context) if needs_proxies else None
-    if has_compose_meaning(args):
-        reply = await exited.start_again(client, project.name, reply)
-    else:
-        await deployment.note_exited_containers(client, reply.services)
     if foreground:
         context.err.writelines(
             f"{line}\n"

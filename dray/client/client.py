@@ -362,6 +362,8 @@ class Client(
         skip_comparison: bool = False,
         updates_users: bool = False,
         stopped_replicas: Mapping[str, int] | None = None,
+        reruns_exited: bool = False,
+        spares_migrations: bool = False,
     ) -> views.ApplyProjectResponse:
         """Deploy a project, or with `dry_run` return the plan.
 
@@ -386,6 +388,8 @@ class Client(
             skip_comparison: Do not compare the new revisions' requests with the old ones'.
             updates_users: With `is_partial`: also update the services that mount its contents.
             stopped_replicas: For services without replicas, the number that a start gives them.
+            reruns_exited: Run the project's services again that have exited, as `up` does.
+            spares_migrations: Refuse to replace a running job that a service waits for.
         """
         requests = split_into_apply_requests(project, registry_credentials or {})
         requests[0].remove_absent_services = remove_absent_services
@@ -393,6 +397,8 @@ class Client(
         requests[0].is_partial = is_partial
         requests[0].skip_comparison = skip_comparison
         requests[0].updates_users = updates_users
+        requests[0].reruns_exited = reruns_exited
+        requests[0].spares_migrations = spares_migrations
         for service, number in sorted((stopped_replicas or {}).items()):
             requests[0].stopped.add(service=service, replicas=number)
         requests[0].removed.extend(removed)

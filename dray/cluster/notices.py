@@ -195,7 +195,6 @@ class NoticeKind(enum.Enum):
 
     # Restarts and jobs.
     JOB = _detail("these services are jobs, whose containers are removed when they end")
-    COMPLETED_JOB = _detail("completed earlier and not run again")
     IMPLIED_RESTART = _detail(
         "with their `deploy:` keys, these services always restart, as in Swarm"
     )

@@ -31,7 +31,6 @@ from dray.deploy.images.rebuilt_tags import Rebuild, find_rebuilds
 from dray.deploy.local_files import fetch_cluster_facts, resolve_local_mounts
 from dray.deploy.node_gaps import collect_gap_warnings
 from dray.deploy.notes import (
-    describe_not_rerun,
     hide_values,
     list_backup_notes,
     list_file_notices,
@@ -51,8 +50,8 @@ from dray.deploy.recreation import (
     list_stale_file_warnings,
     omit_files_of_others,
 )
-from dray.deploy.removed import retry_after_removal
-from dray.deploy.rollout.exits import has_ended, list_ended_services
+from dray.deploy.removed import write_when_ready
+from dray.deploy.rollout.exits import has_ended
 from dray.deploy.source import (
     build_source,
     describe_source_change,
@@ -78,10 +77,10 @@ from dray.errors import (
 )
 from dray.files import DiskFiles
 from dray.images import registry_of
-from dray.model import JOB_KINDS, ProjectSource, ProjectSpec, ServiceModeKind, ServiceSpec
+from dray.model import ProjectSource, ProjectSpec, ServiceModeKind, ServiceSpec
 from dray.names import pre_start_name
 from dray.utils.concurrency import run_both
-from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange, SlotState
+from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange
 lazy from dray.deploy.images.previous_images import keep_images
 
 if TYPE_CHECKING:
@@ -342,7 +341,7 @@ class Deployment:
 
         Args:
             expects_proxies: The caller enables ingress afterwards, so its absence is no problem.
-            rerun: Services that have exited, and run again even if they are unchanged.
+            rerun: Services that have exited, and run again in new containers.
             before_write: Gets the services that are recreated, once the nodes have the images and
                 the cluster has accepted a dry run.
         """
@@ -434,33 +433,6 @@ class Deployment:
             response.services,
             is_confidential=self.loaded.has_encrypted_variables,
         )
-
-    async def note_exited_containers(
-        self, client: Client, changes: Sequence[ServiceChange]
-    ) -> None:
-        """Name the services whose exited containers stay: Compose would run them again.
-
-        For jobs that is a detail, unless the deployment changes a service that may need them.
-        """
-        project, kinds = self.loaded.project.name, (ChangeKind.UNCHANGED, ChangeKind.UPDATED)
-        declared: Any = self.loaded.config["services"]  # no `pre_start` steps
-        kept = {change.service for change in changes if change.kind in kinds} & set(declared)
-        with contextlib.suppress(DrayError):  # the write succeeded; the note is optional
-            tasks = (await client.list_tasks(project)).tasks if kept else ()
-            # The deployment has restarted those that had failed, or is about to.
-            kept -= {c.service for c in changes if c.kind is ChangeKind.UPDATED and not c.changes}
-            kept -= list_ended_services(tasks) & {
-                task.slot.service for task in tasks if task.state is SlotState.FAILED
-            }
-            names = kept & {task.slot.service for task in tasks if has_ended(task)}
-            if all(change.kind in (ChangeKind.UNCHANGED, ChangeKind.KEPT) for change in changes):
-                services = self.loaded.project.services
-                jobs = names & {spec.name for spec in services if spec.mode.kind in JOB_KINDS}
-                self.notices.add(Notice(NoticeKind.COMPLETED_JOB, name) for name in sorted(jobs))
-                self.notices.report()
-                names -= jobs
-            if names:
-                self._output.warn(describe_not_rerun(project, names))
 
     async def warn_if_unprotected(self, client: Client, *, wait: bool) -> None:
         """Warn of volumes that lack the replicas or the failover that the files ask for."""
@@ -582,7 +554,7 @@ class Deployment:
         running_images = await self._keep_images(client)
 
         def write(*, dry_run: bool) -> Awaitable[ApplyProjectResponse]:
-            return retry_after_removal(
+            return write_when_ready(
                 client,
                 output,
                 project.name,
@@ -604,6 +576,8 @@ class Deployment:
                     orphans=orphans,
                     skip_comparison=options.no_compare,
                     stopped_replicas=stopped,
+                    reruns_exited=not options.no_start,
+                    spares_migrations=True,
                 ),
             )
 

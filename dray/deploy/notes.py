@@ -26,15 +26,12 @@ from dray.model import (
 from dray.templates.swarm import could_expand_to
 from dray.utils.secret_text import HIDDEN, PUBLIC_PATHS
 from dray.views import ServiceChange, SpecChange
-from dray.views.text import join_truncated
 lazy from dray.compose.changes.diff import Change, diff_backups, diff_replication
 
 if TYPE_CHECKING:
     from dray.views import ReplicatedVolume
 
 
-# A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
-_NAMES_SHOWN_MAX: Final = 5
 _BACKUP_HINT: Final = "run `dray cluster protect`, or add x-dray.backup"
 
 
@@ -222,13 +219,6 @@ def _states_restart(written: Mapping[str, Any]) -> bool:
     """Return whether a service's entry in its file says which exits cause a restart."""
     policy = (written.get("deploy") or {}).get("restart_policy") or {}
     return bool(written.get("restart") or policy.get("condition"))
-
-
-def describe_not_rerun(project: str, names: Collection[str]) -> str:
-    """Return the note about services with exited containers, which Compose would start again."""
-    shown = join_truncated(sorted(names), _NAMES_SHOWN_MAX)
-    command = f"dray restart --in-place {project}/{min(names)}"
-    return f"note: exited earlier and not run again: {shown}; `{command}` does that"
 
 
 def hide_values(change: ServiceChange) -> ServiceChange:

@@ -14,10 +14,11 @@ from dray.compose.mounts.mount_plan import iter_bind_mounts
 from dray.data.kinds import DataKind, classify_mount
 from dray.deploy.deployment import Deployment, add_source_position
 from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
-from dray.deploy.removed import retry_after_removal
+from dray.deploy.removed import write_when_ready
 from dray.deploy.run_plan import plan_run
-from dray.deploy.source import describe_source_change
+from dray.deploy.source import describe_source_change, is_from_elsewhere
 from dray.errors import DrayError, NotFound
+from dray.files import DiskFiles
 from dray.model import (
     ConstraintOp,
     Mount,
@@ -46,6 +47,10 @@ class RunDeployment(Deployment):
     def compare_source(self, deployed: ProjectSource | None) -> str:
         """Return a sentence if the project was deployed from other files; else nothing."""
         return describe_source_change(self.loaded.project.name, deployed, self._source)
+
+    def is_foreign_to(self, deployed: ProjectSource | None) -> bool:
+        """Return whether the project was deployed from another repository or directory."""
+        return is_from_elsewhere(deployed, self._source, self.directory, DiskFiles())
 
     async def override(self, client: Client, overrides: RunOverrides) -> bool:
         """Apply flags to the service; return whether they tie the run to this host's node."""
@@ -130,7 +135,7 @@ class RunDeployment(Deployment):
             plan = plan_run(
                 project, self._options.services[0], self._deployed, may_update=may_update, held=held
             )
-            response = await retry_after_removal(
+            response = await write_when_ready(
                 client,
                 self._output,
                 project.name,
@@ -143,6 +148,8 @@ class RunDeployment(Deployment):
                     source=None if self._deployed else self._source,
                     resolves_directories=True,
                     orphans=orphans,
+                    reruns_exited=True,
+                    spares_migrations=True,
                 ),
             )
         except DrayError as error:

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeAlias, cast
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.cluster.database_losses import describe_database_loss
+from dray.cluster.migrations import may_be_working
 from dray.cluster.running_images import RunningImage
 from dray.convert import from_proto
 from dray.errors import (
@@ -26,6 +27,7 @@ from dray.errors import (
 from dray.images import is_digest
 from dray.model import (
     ServiceKey,
+    ServiceRecord,
     StoreRevision,
 )
 from dray.names import ID_BYTES, RequestId, TaskId, id_text
@@ -139,6 +141,10 @@ class Writer:
                 for assigned in state.task_index.tasks_of_service(key)
             }
 
+        def is_working(record: ServiceRecord) -> bool:
+            tasks = state.tasks_of(ServiceKey(record.project, record.spec.name))
+            return any(map(may_be_working, tasks))
+
         now_unix_s = self._environment.clock.unix_s()
         by = parse_user_name(request.header.caller)
         for_task = request.header.for_task
@@ -153,6 +159,8 @@ class Writer:
             task_id=TaskId(id_text(for_task)) if len(for_task) == ID_BYTES else None,
             stop_grace_s=options.stop_grace_s if options.HasField("stop_grace_s") else None,
             running_images=images,
+            has_service_ended=state.has_service_ended,
+            is_service_working=is_working,
         )
 
     async def _dry_run(
@@ -229,8 +237,8 @@ def request_id_of(options: types_pb2.WriteOptions) -> RequestId:
 async def with_leader_reports(peers: Peers, state: ClusterState, request: Any) -> ClusterState:
     """Return `state` with the reports of the request's project, if the write needs them.
 
-    A write records whether the revision that it replaces has served, and an apply retries what has
-    failed. Both depend on reports that only the leader has. If it does not respond in time, the
+    A write records whether the revision that it replaces has served, and an apply reruns what has
+    exited. Both depend on reports that only the leader has. If it does not respond in time, the
     write proceeds on stored state alone.
     """
     if state.leader_state is not None or not isinstance(request, _REVISION_CREATING_REQUESTS):

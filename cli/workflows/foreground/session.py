@@ -88,7 +88,7 @@ class Foreground:
         status = policy.choose_exit_code(self._exits, awaited)
         if interrupted.is_set():
             # systemd ends a unit's `up` for this host only, but a stop would reach all nodes.
-            if has_compose_meaning(self._args) and await asyncio.to_thread(is_shutting_down):
+            if await asyncio.to_thread(is_shutting_down):
                 warn("the services are left running, because only this host shuts down")
                 return ExitCode.CONVERGED
             warn("stopping the services; another Ctrl-C stops waiting for that")

@@ -77,7 +77,8 @@ def prepare_run(args: argparse.Namespace, context: Context, connection: Connecti
     if deployment is not None:
         difference = deployment.compare_source(deployed.source)
         is_chosen = needs_files or args.files or args.env_files or deployed.service is None
-        is_chosen = is_chosen or has_compose_meaning(args)
+        # The files of another repository must not get at the project's data by chance.
+        is_chosen = is_chosen or not deployment.is_foreign_to(deployed.source)
         if difference:
             effect = "running dependencies stay" if is_chosen else f"{name} runs"
             context.warn(f"warning: {difference}; {effect} as deployed")
@@ -166,8 +167,6 @@ def _deploy_dependencies(
         if change.kind not in (ChangeKind.UNCHANGED, ChangeKind.KEPT) and not args.quiet:
             context.warn(f"{change.service}: {change.kind.name.lower()}")
     project = deployment.loaded.project
-    if len(project.services) > 1 and not args.quiet:
-        connection.call(partial(deployment.note_exited_containers, changes=changes))
     revisions = {change.service: change.revision for change in changes}
     required = tuple(
         AwaitedDependency(dependency.service, dependency.condition, revisions[dependency.service])

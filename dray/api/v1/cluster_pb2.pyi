@@ -1230,6 +1230,8 @@ class ApplyProjectRequest(_message.Message):
     SKIP_COMPARISON_FIELD_NUMBER: _builtins.int
     UPDATES_USERS_FIELD_NUMBER: _builtins.int
     STOPPED_FIELD_NUMBER: _builtins.int
+    RERUNS_EXITED_FIELD_NUMBER: _builtins.int
+    SPARES_MIGRATIONS_FIELD_NUMBER: _builtins.int
     remove_absent_services: _builtins.bool
     """Remove services of the project that `project` does not have. Else they stay, and a warning
     names them.
@@ -1249,6 +1251,12 @@ class ApplyProjectRequest(_message.Message):
     updates_users: _builtins.bool
     """With `is_partial` and no services: apply the services that mount its configs and secrets too,
     as they run now.
+    """
+    reruns_exited: _builtins.bool
+    """Run the services of `project` again that have exited, as every `up` does. Not scheduled jobs."""
+    spares_migrations: _builtins.bool
+    """Refuse to replace a running job whose completion a service waits for. The error's context
+    names it as `migration`. A dry run is not refused.
     """
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
@@ -1323,10 +1331,12 @@ class ApplyProjectRequest(_message.Message):
         skip_comparison: _builtins.bool = ...,
         updates_users: _builtins.bool = ...,
         stopped: _abc.Iterable[Global___ServiceScale] | None = ...,
+        reruns_exited: _builtins.bool = ...,
+        spares_migrations: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source", b"source", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "resolves_directories", b"resolves_directories", "skip_comparison", b"skip_comparison", "source", b"source", "stopped", b"stopped", "updates_users", b"updates_users", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "reruns_exited", b"reruns_exited", "resolves_directories", b"resolves_directories", "skip_comparison", b"skip_comparison", "source", b"source", "spares_migrations", b"spares_migrations", "stopped", b"stopped", "updates_users", b"updates_users", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

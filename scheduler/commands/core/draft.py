@@ -41,6 +41,9 @@ class WriteContext:
         stopped_replicas: Services that it leaves without replicas, each with the number that
             `dray start` gives it.
         running_images: The images of tasks whose tag names another image now.
+        has_service_ended: Returns whether all slots of a service's newest revision have exited
+            permanently. None: unknown.
+        is_service_working: Returns whether a task of a service may be running. None: unknown.
     """
 
     request_id: RequestId
@@ -57,6 +60,8 @@ class WriteContext:
     stop_grace_s: float | None = None
     stopped_replicas: tuple[tuple[str, int], ...] = ()
     running_images: tuple[RunningImage, ...] = ()
+    has_service_ended: Callable[[ServiceRecord], bool] | None = None
+    is_service_working: Callable[[ServiceRecord], bool] | None = None
 
 
 @dataclass(frozen=True, slots=True)

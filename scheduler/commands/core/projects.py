@@ -49,6 +49,7 @@ from dray.scheduler.commands.core.rules.checks import (
 from dray.scheduler.commands.core.rules.compose_names import choose_source
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
+from dray.scheduler.commands.core.rules.one_shots import list_reruns, refuse_during_migration
 from dray.scheduler.commands.core.rules.project_merge import (
     merge_by_key,
     merge_contents,
@@ -124,6 +125,8 @@ class ApplyRequest:
         warnings: About requested values that `spec` no longer has; a sync stores them.
         skip_comparison: Its updates are not compared with the old revisions' requests.
         rotates_secrets: No revision may bring back an earlier value of its secrets.
+        reruns_exited: Its services that have exited run again, even if they are unchanged.
+        spares_migrations: It is refused if it would replace a running migration.
     """
 
     spec: ProjectSpec
@@ -138,6 +141,8 @@ class ApplyRequest:
     warnings: tuple[str, ...] = ()
     skip_comparison: bool = False
     rotates_secrets: bool = False
+    reruns_exited: bool = False
+    spares_migrations: bool = False
 
 
 # --- apply ---
@@ -484,6 +489,8 @@ def _edit_applied_services(
         if wanted.reverted_from is None
         and _needs_retry(snapshot, before[name], call, is_replaced=name in replaced)
     }
+    if wanted.reruns_exited:
+        retried |= list_reruns(before, prepared.values(), call) - replaced
     in_place = {
         name for name in retried - forced - replaced if _can_retry_in_place(snapshot, before[name])
     }
@@ -508,6 +515,8 @@ def _edit_applied_services(
         )
     for name in (replaced - forced) & before.keys():
         edits[name] = _keep_serving_tasks(snapshot, before[name], edits[name])
+    if wanted.spares_migrations:
+        refuse_during_migration(before, edits, call)
     return edits
 
 
@@ -549,7 +558,7 @@ def _needs_retry(
 
 
 def _can_retry_in_place(snapshot: Snapshot, record: ServiceRecord) -> bool:
-    """Return whether a failed service starts its containers again; a failed update does not."""
+    """Return whether an exited service starts its containers again; a failed update does not."""
     key = ServiceKey(record.project, record.spec.name)
     return record.spec.keeps_containers and not has_failed_rollout_or_job(snapshot, key)
 

@@ -520,6 +520,8 @@ def _build_apply(
         warnings=warnings,
         skip_comparison=request.skip_comparison,
         rotates_secrets=rotates_secrets,
+        reruns_exited=request.reruns_exited,
+        spares_migrations=request.spares_migrations and not request.write.dry_run,
     )
 
 

@@ -616,6 +616,22 @@ class ClusterState:
             result is not None and result.exit_code for result in map(self._job_verdict, slots)
         )
 
+    def has_service_ended(self, record: ServiceRecord) -> bool:
+        """Return whether a revision is the newest, and all its slots have exited permanently."""
+        key = ServiceKey(record.project, record.spec.name)
+        newest = self.snapshot.services.get(key)
+        is_newest = newest is not None and newest.revision == record.revision
+        slots = self.slots_of(key) if is_newest else []
+        return bool(slots) and all(map(self._has_slot_ended, slots))
+
+    def _has_slot_ended(self, slot: AssignedTask | SlotKey) -> bool:
+        if not isinstance(slot, AssignedTask):
+            return self._job_verdict(slot) is not None
+        if (report := self._attempt_report(slot)) is None:  # only the leader has reports
+            return self._job_verdict(slot.task.slot) is not None
+        is_final = not (report.next_attempt_unix_s or report.is_asleep)
+        return is_final and report.state in TERMINAL_ATTEMPT_STATES
+
     def _certificate_problems(self, record: ServiceRecord) -> list[str]:
         """Return why host names of a service have no certificate, or will soon have none."""
         routes = (

@@ -68,6 +68,7 @@ class ComposeDeployer(Handlers):
             remove_absent_services=request.remove_absent_services,
             registry_credentials=request.registry_credentials,
             force_replace=request.force_replace,
+            spares_migrations=True,
         )
         authorize_project = CURRENT_CALL.get().authorize_project
         loaded = await self.load(bundle, request.header.caller, authorize_project)
@@ -127,7 +128,7 @@ class ComposeDeployer(Handlers):
         """
         request.project.name = loaded.project.name
         request.orphans[:] = loaded.orphans
-        request.resolves_directories = True
+        request.resolves_directories = request.reruns_exited = True
         if not request.HasField("source"):
             request.source.CopyFrom(to_proto(loaded.source, spec_pb2.ProjectSource))
         image_warnings: list[str] = []

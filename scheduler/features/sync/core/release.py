@@ -8,8 +8,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.cluster.docker_sockets import access_of
+from dray.cluster.migrations import list_migrations, may_be_working
 from dray.errors import FailedPrecondition, PermissionDenied, ResourceExhausted
-from dray.model import AttemptState, DependencyCondition, ProjectSource, ProjectSpec, ServiceKey
+from dray.model import ProjectSource, ProjectSpec, ServiceKey
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
@@ -24,7 +25,7 @@ from dray.scheduler.store.core.keys import sync_key, user_key
 from dray.scheduler.store.core.records import ProjectRecord, SyncDeployment, SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, Put
-from dray.views import SyncCredentials, Task, User
+from dray.views import SyncCredentials, User
 
 _VALUE_WARNINGS_MAX: Final = 10
 _SERVICES_MAX: Final = 1_000  # each takes about 100 bytes of the sync's record
@@ -211,29 +212,15 @@ class MigrationRunning(FailedPrecondition):
 
 
 def describe_migration_wait(state: ClusterState, sync: SyncRecord, commit: str) -> str:
-    """Return why a new commit must wait, or "". A migration is a job that a service waits for."""
+    """Return why a new commit must wait, or ""."""
     if is_forced(sync) or (sync.deployment and sync.deployment.commit == commit):
         return ""
-    migrations = {
-        dependency.service
-        for record in services_of(state.snapshot, sync.project).values()
-        for dependency in record.spec.depends_on
-        if dependency.condition is DependencyCondition.COMPLETED
-    }
+    migrations = list_migrations(r.spec for r in services_of(state.snapshot, sync.project).values())
     for name in sorted(migrations):
         key = ServiceKey(sync.project, name)
-        if key in state.snapshot.services and any(map(_may_be_working, state.tasks_of(key))):
+        if key in state.snapshot.services and any(map(may_be_working, state.tasks_of(key))):
             return (
                 f"commit {commit[:8]} waits for {name} to finish "
                 f"(`dray sync run --force {sync.project}` does not wait)"
             )
     return ""
-
-
-def _may_be_working(task: Task) -> bool:
-    """A job that cannot start or keeps failing must not hold back the commit that fixes it."""
-    if task.task_id is None or task.is_stopping or task.is_crash_looping:
-        return False
-    if task.observed is None:  # a new leader has no reports yet
-        return True
-    return AttemptState.CREATING <= task.observed.state <= AttemptState.RUNNING
