@@ -106,9 +106,7 @@ _BUILD_SECRET_OWNER_FIELDS = {
 _DEVICE_REQUEST_FIELDS = {
     "capabilities": _UNIQUE_STRING_LIST,
     "count": scalar("text", "integer", form="device count"),
-    "device_ids": with_doc_note(
-        _UNIQUE_STRING_LIST, "only their number counts; dray chooses the GPUs"
-    ),
+    "device_ids": _UNIQUE_STRING_LIST,
     "driver": _STRING,
     "options": _KEY_VALUE_PAIRS,
 }

@@ -177,8 +177,6 @@ def _unsupported_values(
     return ValueSupport(path, tuple(values.split()), row, key)
 
 
-_SINGLE_GPU_REASON: Final = "without a number, a container gets one GPU"
-
 VALUE_SUPPORT_TABLE: Final[tuple[ValueSupport, ...]] = (
     _supported_values("services.*.deploy.mode", "global"),
     _supported_values("services.*.deploy.mode", "replicated-job global-job"),
@@ -232,18 +230,6 @@ VALUE_SUPPORT_TABLE: Final[tuple[ValueSupport, ...]] = (
         "dray has no CSI volumes",
         "use a volume with a driver",
         key="type",
-    ),
-    *(
-        ValueSupport(
-            path,
-            ("-1", "all"),
-            KeySupport(path, SupportStatus.IGNORED, _SINGLE_GPU_REASON),
-            "count",
-        )
-        for path in (
-            "services.*.gpus[]",
-            "services.*.deploy.resources.reservations.devices[]",
-        )
     ),
     ENCRYPTED_OPTION,
     *UNSUPPORTED_SECURITY_OPTIONS,

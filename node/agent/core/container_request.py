@@ -9,6 +9,7 @@ from typing import Final
 from dray.cluster.compose_names import LABEL_CHOSEN_NAME
 from dray.cluster.docker_sockets import reaches_docker
 from dray.model import (
+    GPU_MILLIS_WHOLE,
     NO_EPOCH,
     ContainerSpec,
     ContentKind,
@@ -21,6 +22,7 @@ from dray.model import (
     NetworkMode,
     ProjectParts,
     ResourceLimits,
+    ResourceReservations,
     ServiceKey,
     ServiceRevision,
     SlotKey,
@@ -207,7 +209,7 @@ def build_container_request(
             labels=string_map(labels),
         ),
         network=network,
-        devices=build_device_requests(template.reservations.devices, work.task.gpu_ids),
+        devices=build_device_requests(template.reservations, work.task.gpu_ids),
         files=files,
         hostname="" if shares_hostname or keeps_id or template.container.hostname else hostname,
         environment=string_map(_build_dray_environment(work)),
@@ -268,22 +270,29 @@ def _build_swarm_labels(work: AttemptSpec) -> dict[str, str]:
 
 
 def build_device_requests(
-    devices: tuple[DeviceRequest, ...], gpu_ids: tuple[str, ...]
+    reservations: ResourceReservations, gpu_ids: tuple[str, ...]
 ) -> tuple[DeviceRequest, ...]:
     """Return the device requests for Docker, with the GPUs that the scheduler chose.
+
+    A request for named GPUs is passed on as it is. So is one for all, unless `x-dray.gpu` asks for
+    a share of one, or for certain models.
 
     Args:
         gpu_ids: The chosen GPUs, handed out to the requests in order; empty: none were chosen.
     """
     unassigned_gpus = list(gpu_ids)
+    gpu = reservations.gpu
+    is_narrowed = gpu is not None and bool(gpu.models or gpu.millis_per_gpu < GPU_MILLIS_WHOLE)
     requests = []
-    for device in devices:
+    for device in reservations.devices:
         is_gpu = device.driver == "nvidia" or "gpu" in device.capabilities
-        if not is_gpu or device.device_ids or not unassigned_gpus:
+        if not is_gpu or not unassigned_gpus:
             requests.append(device)
             continue
-        count = len(unassigned_gpus) if device.count < 0 else max(device.count, 1)
-        requests.append(replace(device, count=0, device_ids=tuple(unassigned_gpus[:count])))
+        count = len(device.device_ids) or max(device.count, 1)
+        is_as_written = device.device_ids or (device.count < 0 and not is_narrowed)
+        chosen = replace(device, count=0, device_ids=tuple(unassigned_gpus[:count]))
+        requests.append(device if is_as_written else chosen)
         del unassigned_gpus[:count]
     if unassigned_gpus:  # reserved without a device request
         requests.append(

@@ -313,8 +313,8 @@ def _describe_failed_condition(
             )
         case RefusalReason.DEVICE:
             return (
-                f"{_RESERVATIONS_KEY}.devices names devices; only count and capabilities: [gpu] "
-                "are supported"
+                f"{_RESERVATIONS_KEY}.devices needs capabilities: [gpu], and device_ids that "
+                "`nvidia-smi -L` lists on the node"
             )
         case _:
             return f"{reason.value} excludes it"

@@ -26,7 +26,7 @@ class RefusalReason(enum.Enum):
     PLATFORM = "platform"
     TAINT = "taint"
     PREFERENCE = "placement preference"
-    DEVICE = "devices that are not GPUs, or are named by id"
+    DEVICE = "devices that are missing, or are not GPUs"
     REPLICAS_PER_NODE = "max_replicas_per_node"
     AFFINITY = "affinity"
     NO_FREE_ADDRESS = "no free address"

@@ -466,6 +466,10 @@ def _fixed_refusals(node: PlacementNode, group: TaskGroup) -> set[RefusalReason]
     for wanted in (set(spec.placement.platforms), {image_platform} - {""}):
         if wanted and not any(_runs(node.platform, *each.split("/")) for each in wanted):
             found.add(RefusalReason.PLATFORM)
+    gpu_ids = [gpu.id for gpu in node.capacity.gpus]
+    for name in (name for each in spec.task.reservations.devices for name in each.device_ids):
+        if name not in gpu_ids and not (name.isdecimal() and int(name) < len(gpu_ids)):
+            found.add(RefusalReason.DEVICE)
     for taint in node.taints:
         tolerated = any(
             each.key == taint.key
@@ -545,7 +549,7 @@ def _unknown(spec: ServiceSpec) -> set[RefusalReason]:
     """Return what is asked and no node can give."""
     found = set()
     for device in spec.task.reservations.devices:
-        if device.device_ids or "gpu" not in device.capabilities:
+        if "gpu" not in device.capabilities:
             found.add(RefusalReason.DEVICE)
     if spec.task.network_mode is NetworkMode.CONTAINER:
         found.add(RefusalReason.AFFINITY)

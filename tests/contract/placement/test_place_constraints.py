@@ -10,6 +10,7 @@ import pytest
 from dray.model import (
     Affinity,
     AffinityTarget,
+    DeviceRequest,
     GenericResource,
     Gpu,
     GpuRequest,
@@ -119,6 +120,19 @@ def test_a_task_gets_the_requested_gpu_model() -> None:
     result = place(build_placement_view(nodes), (group,))
     oracle.check(nodes, (group,), result)
     assert [each.gpu_ids for each in result.placed] == [("g1",)]
+
+
+@pytest.mark.parametrize("name", ["1", "GPU-b"])
+def test_a_task_goes_to_a_node_with_the_gpu_that_it_names(name: str) -> None:
+    """By its index, or by its UUID."""
+    gpus = (Gpu("GPU-a", "T4"), Gpu("GPU-b", "T4"))
+    nodes = [gpu_node(1, "T4"), a_placement_node(2, capacity=NodeCapacity(1, GIB, gpus=gpus))]
+    request = DeviceRequest(device_ids=(name,), capabilities=("gpu",))
+    reserved = ResourceReservations(gpu=GpuRequest(), devices=(request,))
+    group = a_group(a_service(reservations=reserved))
+    (placed,) = place(build_placement_view(nodes), (group,)).placed
+    assert placed.node_id == nodes[1].node_id
+    assert refusals(nodes[:1], group) == {RefusalReason.DEVICE: 1}
 
 
 def test_gpus_of_running_tasks_are_unavailable() -> None:

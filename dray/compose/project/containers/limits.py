@@ -127,10 +127,6 @@ def _convert_device_request(cursor: ConfigCursor, *, is_gpu: bool = False) -> De
     if not capabilities:
         cursor.report_deploy_error("has no capability", "add capabilities: [gpu]")
     count = _parse_device_count(cursor.child("count"), has_ids=bool(ids))
-    if (
-        ids and _GPU_CAPABILITY in capabilities
-    ):  # nodes have different ones: their number is what counts
-        count, ids = len(ids), ()
     return DeviceRequest(
         driver=cursor.child("driver").as_str(),
         count=count,
@@ -158,7 +154,7 @@ def _parse_device_count(cursor: ConfigCursor, *, has_ids: bool) -> int:
 
 
 def _sum_gpu_requests(requests: list[DeviceRequest]) -> GpuRequest | None:
-    """Return how many GPUs placement counts; "all" is one."""
+    """Return how many GPUs placement reserves; for "all", a node must have one free."""
     counts = [len(request.device_ids) or max(request.count, 1) for request in requests]
     return GpuRequest(count=sum(counts)) if counts else None
 

@@ -377,6 +377,7 @@ def _attribute_fingerprint(node: PlacementNode) -> tuple[object, ...]:
         node.address,
         node.engine_labels,
         node.availability,
+        node.capacity.gpus,
     )
 
 

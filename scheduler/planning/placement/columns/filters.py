@@ -68,6 +68,10 @@ def _compute_condition_masks(
         )
         for wanted in required_platforms(spec)
     ]
+    devices = spec.task.reservations.devices
+    if ids := tuple(device_id for device in devices for device_id in device.device_ids):
+        has_gpus = attributes.cached_node_mask(("gpus", ids), lambda node: _has_gpus(node, ids))
+        masks.append((RefusalReason.DEVICE, has_gpus))
     if not attributes.cached_node_mask("untainted", lambda node: not node.taints).all():
         tolerations = spec.dray.tolerations
         tolerated = attributes.cached_node_mask(
@@ -91,6 +95,13 @@ def _constraint_mask(
         [*map(constraint_matcher(constraint), numbers)], dtype=np.bool_
     )
     return holds[codes]
+
+
+def _has_gpus(node: PlacementNode, device_ids: tuple[str, ...]) -> bool:
+    """Return whether a node has the GPUs of some indexes and UUIDs; Docker judges other ids."""
+    gpus = node.capacity.gpus
+    known = {*map(str, range(len(gpus))), *(gpu.id for gpu in gpus)}
+    return all(name in known for name in device_ids if name.isdecimal() or name.startswith("GPU-"))
 
 
 def _platform_predicate(wanted: tuple[str, ...]) -> Callable[[PlacementNode], bool]:

@@ -207,6 +207,7 @@ def build_request(
         spec.task.container.placeholders,
         spec.dray.singleton,
         spec.dray.tolerations,
+        reservations.devices,
         refused,
     )
     models = gpu.models if gpu is not None else ()
@@ -278,7 +279,7 @@ def _unsatisfiable_reasons(view: PlacementView, spec: ServiceSpec) -> tuple[Refu
     applies = {
         RefusalReason.PREFERENCE: any(attribute_reader(key) is None for key in preferences),
         RefusalReason.DEVICE: any(
-            device.device_ids or "gpu" not in device.capabilities for device in reservations.devices
+            "gpu" not in device.capabilities for device in reservations.devices
         ),
         RefusalReason.AFFINITY: spec.task.network_mode is NetworkMode.CONTAINER,
         RefusalReason.GPU: gpu is not None and not 1 <= gpu.millis_per_gpu <= GPU_MILLIS_WHOLE,

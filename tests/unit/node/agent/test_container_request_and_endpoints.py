@@ -17,6 +17,7 @@ from dray.model import (
     EndpointPort,
     Epoch,
     FileMount,
+    GpuRequest,
     Health,
     Link,
     Mount,
@@ -27,6 +28,7 @@ from dray.model import (
     ProjectParts,
     PublishedPort,
     PublishMode,
+    ResourceReservations,
     Security,
     ServiceAddress,
     ServiceKey,
@@ -301,6 +303,7 @@ def test_an_exited_container_stays_published_only_if_it_restarts_at_once(
 
 A, B, C = "GPU-a", "GPU-b", "GPU-c"
 GPU = ("gpu",)
+ALL = DeviceRequest(count=-1, capabilities=GPU)
 
 
 @pytest.mark.parametrize(
@@ -329,10 +332,11 @@ GPU = ("gpu",)
         ),
         pytest.param(
             (DeviceRequest(device_ids=(C,), capabilities=GPU),),
-            (),
+            (A,),
             (DeviceRequest(device_ids=(C,), capabilities=GPU),),
             id="named by the user",
         ),
+        pytest.param((ALL,), (A,), (ALL,), id="all"),
         pytest.param(
             (),
             (A,),
@@ -345,7 +349,13 @@ def test_docker_is_asked_for_the_gpus_that_placement_chose(
     devices: tuple[DeviceRequest, ...], gpu_ids: tuple[str, ...], wanted: tuple[DeviceRequest, ...]
 ) -> None:
     """By their ids, so that no two tasks get the same one."""
-    assert build_device_requests(devices, gpu_ids) == wanted
+    assert build_device_requests(ResourceReservations(devices=devices), gpu_ids) == wanted
+
+
+def test_a_share_of_a_gpu_is_on_the_chosen_device_alone() -> None:
+    """A request without a count means all, but a program would then use the first one."""
+    reservations = ResourceReservations(gpu=GpuRequest(1, 250), devices=(ALL,))
+    assert [request.device_ids for request in build_device_requests(reservations, (B,))] == [(B,)]
 
 
 def test_only_the_projects_own_volumes_are_removed() -> None:

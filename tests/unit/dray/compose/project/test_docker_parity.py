@@ -229,16 +229,21 @@ def test_a_reservation_above_the_limit_is_accepted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "count"), [("count: all", 1), ("device_ids: ['0', '3']", 2), ("count: 2", 2)]
+    ("gpus", "reserved", "count", "ids"),
+    [
+        ("all", 1, -1, ()),
+        ("[{count: all}]", 1, -1, ()),
+        ("[{device_ids: ['0', '3']}]", 2, 0, ("0", "3")),
+        ("[{count: 2}]", 2, 2, ()),
+    ],
 )
-def test_gpu_device_ids_and_count_all_are_converted_to_a_gpu_count(told: str, count: int) -> None:
-    """Nodes have different ones, so a container gets as many as the file names."""
-    result = loaded(f"services: {{web: {{image: x, gpus: [{{{told}}}]}}}}")
+def test_gpus_are_requested_as_written(gpus, reserved, count, ids) -> None:
+    """Placement reserves their number."""
+    result = loaded(f"services: {{web: {{image: x, gpus: {gpus}}}}}")
     reservations = service(result, "web").task.reservations
-    assert reservations.gpu == GpuRequest(count=count)
-    assert reservations.devices[0].device_ids == ()
-    told_of = ["services.web.gpus[0].count"] if "all" in told else []
-    assert [each.path for each in result.ignored] == told_of
+    assert reservations.gpu == GpuRequest(count=reserved)
+    assert (reservations.devices[0].count, reservations.devices[0].device_ids) == (count, ids)
+    assert not result.ignored
 
 
 def test_a_shell_health_check_uses_its_first_string_as_the_command() -> None:
