@@ -26,7 +26,7 @@ from dray.docker_api.core.discovery.responses import build_details
 from dray.docker_api.gate import GuardedEngine
 from dray.docker_api.wire import IncomingRequest, Reply, json_reply, send_response
 from dray.errors import AlreadyExists, DrayError, InvalidRequest, NotFound
-from dray.model import SlotKey
+from dray.model import JOB_KINDS, SlotKey
 from dray.names import TaskId
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import ExecInput, ExecOutput, ExecStart, TaskTarget, TerminalSize
@@ -118,12 +118,10 @@ class NamedContainerHandlers:
         slot = _get_slot(container)
         with contextlib.suppress(NotFound):  # it has just been removed
             async with self._cluster.client() as client:
-                project = (await client.get_project(slot.project, with_environment=False)).project
                 service = (await client.get_service(slot.project, slot.service)).service
-            if project and project.source and project.source.has_compose_names and service:
-                chosen = (
-                    "" if service.record.confinement else service.record.spec.task.container_name
-                )
+            if service and service.record.spec.mode.kind not in JOB_KINDS:
+                record = service.record
+                chosen = "" if record.confinement else record.spec.task.container_name
                 return format_compose_name(slot, chosen) == name
         return False
 

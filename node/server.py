@@ -127,7 +127,7 @@ async def _run_features(node: Node) -> None:
         declare_floating(node, entry.is_serving),
         declare_monitoring(node, requests.route_counts),
         declare_memory(node),
-        declare_containers(),
+        declare_containers(node),
         declare_images(),
         declare_reboots(),
         declare_support(),

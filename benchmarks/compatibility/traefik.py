@@ -144,7 +144,7 @@ def measured(made: Machines, folder: Path) -> dict[str, Any]:
 
         lost = next(iter(containers([first]).values()))[1]
         killed_unix_s = time.time()
-        lost.kill()
+        first.crash(lost)
         container_s, container_failed = answers.followed_s(killed_unix_s)
         off_unix_s = time.time()
         third.power_off()

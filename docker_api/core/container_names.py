@@ -1,7 +1,7 @@
 """Rewrites `docker ps --filter name=shop_web` so that Swarm-style names match dray's containers.
 
-Swarm names a container `shop_web.1.TASK`, dray `dray-shop-web-1-TASK-ATTEMPT`. The engine treats
-each name filter as a regular expression and lists the containers that match any of them.
+Swarm names a container `shop_web.1.TASK`, dray `shop-web-1` or `dray-shop-web-1-TASK-ATTEMPT`. The
+engine treats each name filter as a regular expression and lists the containers that match any.
 
 Also drops the containers that only keep volumes from being pruned, which Swarm does not have.
 """
@@ -21,7 +21,7 @@ from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 _CONTAINER_LIST_PATH: Final = re.compile(r"(?:/v[0-9.]+)?/containers/json")
 _SIMPLE_NAME_FILTER: Final = re.compile(r"(?P<start>\^?/?)(?P<name>(?:[A-Za-z0-9_.-]|\\\.){1,255})")
 _NAME_SEPARATOR: Final = re.compile(r"\\\.|[_.]")
-_TASK_NAME_SUFFIX_PATTERN: Final = "-[0-9]+-[a-z2-7]{10}-[0-9]+$"
+_END_PATTERN: Final = "(-[a-z2-7]{10}-[0-9]+)?$"  # what follows the replica's number
 
 
 def add_dray_name_filters(uri: str) -> str:
@@ -34,9 +34,7 @@ def add_dray_name_filters(uri: str) -> str:
         filters = parse_filters(query.get("filters", ""))
     except InvalidRequest:
         return uri  # the engine reports the error
-    added = {
-        pattern for name in filters.get("name", ()) if (pattern := _translate_name_filter(name))
-    }
+    added = {item for name in filters.get("name", ()) for item in _translate_name_filter(name)}
     if not added:
         return uri
     extended = {**filters, "name": filters["name"] | added}
@@ -62,15 +60,18 @@ def drop_keepers(containers: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [entry for entry in containers if KEEPER_LABEL not in (entry.get("Labels") or {})]
 
 
-def _translate_name_filter(name_filter: str) -> str:
-    """Translate a filter for Swarm's names into one for dray's; empty if none is needed."""
+def _translate_name_filter(name_filter: str) -> list[str]:
+    """Translate a filter for Swarm's names into those for dray's; empty if none is needed."""
     matched = _SIMPLE_NAME_FILTER.fullmatch(name_filter)
     if matched is None:
-        return ""
-    name, end = matched["name"].lower(), ""
-    if name.endswith("\\.") and not re.search(r"\.[0-9]+\\\.$", name):  # the whole service's name
-        name, end = name.removesuffix("\\."), _TASK_NAME_SUFFIX_PATTERN
+        return []
+    name, end = matched["name"], ""
+    if after_number := re.fullmatch(r"(.*\.[0-9]+)\\?\.", name):  # a whole replica's name
+        name, end = after_number[1], _END_PATTERN
+    elif name.endswith("\\."):  # the whole service's name
+        name, end = name.removesuffix("\\."), f"-[0-9]+{_END_PATTERN}"
     pattern = _NAME_SEPARATOR.sub("[-_]", name) + end
     if matched["start"]:
-        return f"^/?dray-({STANDALONE_SERVICES_PROJECT}-)?{pattern}"
-    return "" if pattern == name_filter else f"^/?dray-.*{pattern}"
+        project = f"({STANDALONE_SERVICES_PROJECT}-)?"
+        return [f"^/?{project}{pattern}", f"^/?dray-{project}{pattern.lower()}"]
+    return [] if pattern.lower() == name_filter else [pattern, f"^/?dray-.*{pattern.lower()}"]

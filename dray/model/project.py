@@ -233,7 +233,8 @@ class ProjectSource:
             unknown.
         git_remotes: The remotes of the checkout as HOST/PATH, without credentials; `origin` comes
             first. Empty: unknown.
-        has_compose_names: The project's containers get Compose's names. Once stored, it stays.
+        has_compose_names: Only for nodes of 904913595, which give Compose's names to no other
+            project. Once stored, it stays.
     """
 
     files: tuple[str, ...] = ()

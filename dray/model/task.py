@@ -40,6 +40,10 @@ ASLEEP_UNTIL_UNIX_S: Final = 253_370_764_800.0
 """The next attempt time of a task scaled to zero: the year 9999, unless a client connects."""
 
 PORT_TIMEOUT_S: Final = 900.0
+
+# How a report's reason begins after a user has stopped or paused its container with Docker.
+USER_STOP_REASON: Final = "it was stopped with `docker stop`"
+PAUSE_REASON: Final = "its container is paused"
 """How long a task without a health check may take to listen, before it counts as unhealthy."""
 
 NO_EPOCH: Final = Epoch(0, 0)
@@ -247,6 +251,16 @@ class AttemptReport:
         return (
             self.ports is not None and bool(self.ports.missing) and self.health is not Health.NONE
         )
+
+    @property
+    def is_stopped_by_user(self) -> bool:
+        """Whether a user has ended the attempt with Docker, which is no failure of its program."""
+        return self.state is AttemptState.FAILED and self.reason.startswith(USER_STOP_REASON)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether a user has paused the container."""
+        return self.state is AttemptState.RUNNING and self.reason.startswith(PAUSE_REASON)
 
     @property
     def is_asleep(self) -> bool:

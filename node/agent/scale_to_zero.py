@@ -124,7 +124,7 @@ class ScaleToZeroController:
                 self._apply_event(task_id, ConnectionArrived())
         elif state.state is not AttemptState.RUNNING:
             return
-        elif is_busy:
+        elif is_busy or state.container_id in self._tasks.paused_container_ids:
             self._blocked_task_ids.discard(task_id)
         elif await self._has_connections(state):
             self._last_connection_at_s[task_id] = now_s

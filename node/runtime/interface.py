@@ -666,10 +666,11 @@ class Runtime(Protocol):
         ...
 
     async def was_stopped(self, exited: Container) -> bool:
-        """Return whether `docker stop` or `docker restart` has ended a container's last run.
+        """Return whether `docker stop`, `kill` or `restart` has ended a container's last run.
 
-        A signal alone does not count, and an engine forgets this when it restarts. After a signal
-        this waits for at most 0.5 s, because the engine records a stop after the container's end.
+        A signal counts only if it asks for an end, and was sent since this runtime exists; so do
+        not ask about a container that `stop` has ended. An engine forgets all this when it
+        restarts. This may wait for 0.5 s, because the engine records a stop after the exit.
         """
         ...
 

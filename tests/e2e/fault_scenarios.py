@@ -75,7 +75,7 @@ def all_that_decides_is_away(scene: Scene, away_s: float) -> None:
     time.sleep(away_s / 2)
     killed = next(iter(scene.containers([host])))
     before = host.docker.containers.get(killed)
-    before.kill()
+    host.crash(before)
     scene.wait(
         "a container that crashes is started again by its node",
         lambda: (

@@ -105,6 +105,13 @@ class Host:
         }
         return self.docker.containers.list(all=with_ended, filters=filters, ignore_removed=True)
 
+    def crash(self, container: Container) -> None:
+        """Kill a container's main process; after `docker kill`, no restart policy would apply."""
+        pid = self.docker.api.inspect_container(container.id)["State"]["Pid"]
+        if not pid:
+            raise LabError(f"container {container.name} does not run")
+        self.exec(["sh", "-c", f"kill -KILL {pid}"])
+
     @property
     def disk(self) -> Path:
         """The directory that holds the host's disk."""

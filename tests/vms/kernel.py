@@ -284,8 +284,9 @@ class Kernel(Reboots):
         rows = self._commit("legacy")
         self._outside(f"dray import compose legacy --yes {WAIT}")
         expect(rows <= self._read_rows("legacy"), "the import has lost commits")
-        running = self._type(self._compose_server, "docker ps -f name=legacy --format '{{.Names}}'")
-        expect("legacy-db-1\n" not in running, "Compose's container still runs")
+        listing = "docker ps -f label=com.docker.compose.project=legacy --format '{{.Names}}'"
+        running = self._type(self._compose_server, listing)
+        expect("legacy-db-1" not in running, "Compose's container still runs")
         self._outside(f"dray ps -p legacy && dray stop -p legacy {WAIT}")
 
     def _hand_over(self) -> None:

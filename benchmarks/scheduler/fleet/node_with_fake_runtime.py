@@ -21,6 +21,7 @@ from dray.names import DOCKER_NETWORK
 from dray.node import __main__ as node_main
 from dray.node import server
 from dray.node.daemon import node as components
+from dray.node.features.containers import feature as containers
 from dray.node.network import peer_paths
 from dray.node.network.core.observed import DockerNetwork
 from dray.node.network.linux import container_sockets
@@ -100,6 +101,7 @@ def replace_docker(engine: FakeEngine) -> Iterator[None]:
     with (
         mock.patch.object(server, "PoolRuntime", return_value=runtime),
         mock.patch.object(components, "DockerNetworkClient", BridgeNetworks),
+        mock.patch.object(containers, "name_containers", lambda _: asyncio.Event().wait()),  # noqa: PT008
         # The containers have no sockets, and each read would walk the whole kernel's TCP table.
         mock.patch.object(container_sockets, "_read_tcp_tables", lambda pid: []),  # noqa: PT008
         mock.patch.object(peer_paths, "probe_peer_mtus", probe_real_peers),

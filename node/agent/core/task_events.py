@@ -8,6 +8,7 @@ from typing import Final, TypeAlias
 from dray.model import (
     Health,
 )
+from dray.model.task import USER_STOP_REASON
 from dray.node.agent.core.stop_gate import (
     REASON_BY_CAUSE,
     StopCause,
@@ -109,7 +110,7 @@ class ContainerExited:
         is_over_limit: A kill for memory was due to its own limit, rather than to a full node.
         is_engine_restart: A restart of the Docker Engine ended it; not a failure either.
         is_namespace_lost: It was killed with the PID namespace that it shares; nor is that one.
-        is_stopped_by_user: `docker stop` has ended it.
+        is_stopped_by_user: `docker stop` or `docker kill` has ended it.
     """
 
     exit_code: int | None
@@ -245,7 +246,7 @@ def format_exit_reason(event: ContainerExited) -> str:
 
 def _describe_exit(event: ContainerExited) -> str:
     if event.is_stopped_by_user:
-        return "it was stopped with `docker stop`; `docker start` or `dray start` starts it"
+        return f"{USER_STOP_REASON} or `kill`; `docker start` or `dray start` starts it"
     if event.is_reboot:
         return REASON_BY_CAUSE[StopCause.MACHINE]
     if event.has_lease_expired:

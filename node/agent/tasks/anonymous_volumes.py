@@ -131,7 +131,7 @@ class AnonymousVolumeManager:
             references = [
                 format_attempt_container_name(state.task_id, state.slot, n) for n in attempts
             ]
-            if work.project_parts.has_compose_names and state.container_id:  # it may be renamed
+            if state.container_id:  # it may be renamed
                 references.append(state.container_id)
             for reference in references:
                 if (container := await self._inspect(reference)) is not None:

@@ -131,9 +131,10 @@ class DamagedContainers:
             if suspects or self._abandoned:
                 await self._check(cluster_id, suspects)
             lasting = failures.list_lasting(asyncio.get_running_loop().time())
+            # By id: users are told to remove it, and its name may have passed to its successor.
             objects = [
-                DamagedObject("container", item.name, item.cause, item.project, item.service, True)
-                for item in self._abandoned.values()
+                DamagedObject("container", key[:12], item.cause, item.project, item.service, True)
+                for key, item in self._abandoned.items()
             ]
             objects += _describe_failures(lasting, get_states()) if lasting else ()
             if (reported := tuple(objects[:REPORTED_OBJECTS_MAX])) != self.reported:

@@ -655,7 +655,7 @@ class TaskStepExecutor:
 
     async def _wait_for_compose_name(self, work: AttemptSpec, container_id: str) -> None:
         """Wait briefly until a container is renamed, because a script starts it by that name."""
-        if name := find_compose_name(work.task.slot, work.spec_entry, work.project_parts):
+        if name := find_compose_name(work.task.slot, work.spec_entry):
             async for _ in poll(self._clock, RENAME_POLL_INTERVAL_S, RENAME_TIMEOUT_S):
                 container = await self._inspect(work, container_id)
                 if container is None or container.name == name:
@@ -747,7 +747,7 @@ class TaskStepExecutor:
             is_fenced=is_fenced,
             is_namespace_lost=may_have_lost_pid_namespace(work, container),
         )
-        if await self.was_stopped_by_user(state, container):
+        if not is_fenced and await self.was_stopped_by_user(state, container):
             return ContainerExited(container.exit_code, is_stopped_by_user=True)
         ended = self.attach_gate.correct_exit(state.task_id, ended)
         if (
@@ -765,7 +765,9 @@ class TaskStepExecutor:
         return replace(ended, report_delay_s=self._clock.monotonic_s() - now.monotonic_s)
 
     async def was_stopped_by_user(self, state: TaskState, exited: Container) -> bool:
-        """Return whether `docker stop` has ended a container that is to stay stopped then."""
+        """Return whether a user has ended a container with Docker, so that it stays stopped."""
+        if exited.is_ended_by_engine:  # a new engine records a stop of those that it finds running
+            return False
         if follows_engine_commands(self._context.get_attempt_spec(state)):
             with contextlib.suppress(DrayError):  # without a response, its restart policy applies
                 return await self._runtime.was_stopped(exited)

@@ -1,4 +1,4 @@
-"""Serves the logs, commands and forwarded ports that users request through the leader."""
+"""Names containers, and serves the logs, commands and forwarded ports that users request."""
 
 from __future__ import annotations
 
@@ -8,12 +8,14 @@ import os
 import socket
 from collections.abc import AsyncIterator, Collection
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from dray.convert import CHUNK_BYTES_MAX, from_proto
 from dray.errors import DrayError, FailedPrecondition, NotFound, PeerMisbehaved, Unavailable
 from dray.node.agent.logs.reader import LogReader
 from dray.node.agent.logs.sources import query_matches_slot
+from dray.node.daemon.container_names import name_containers
 from dray.node.daemon.node import Feature, Node
 from dray.node.runtime.interface import Container, ExecRequest, ExecSession, LogStream
 from dray.node.runtime.processes import create_socket_in_netns
@@ -40,10 +42,11 @@ CONNECT_TIMEOUT_S: Final = 5.0
 _LOOPBACK_ADDRESSES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 
 
-def declare_containers() -> Feature:
+def declare_containers(node: Node) -> Feature:
     """Return what the feature contributes to the daemon."""
     return Feature(
-        relays={"logs": _serve_logs, "exec": _serve_exec, "connect": _serve_port_forward}
+        loops={"container names": partial(name_containers, node)},
+        relays={"logs": _serve_logs, "exec": _serve_exec, "connect": _serve_port_forward},
     )
 
 

@@ -1,4 +1,4 @@
-"""Decides which container has a name of Compose, and which of Compose's must not run. Pure."""
+"""Decides which of Compose's containers must not run beside an imported project. Pure."""
 
 from __future__ import annotations
 
@@ -6,18 +6,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cluster.compose_names import format_displaced_name
-from dray.model import AttemptState
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
-from dray.node.agent.core.compose_names import find_compose_name
-from dray.node.agent.core.container_request import format_attempt_container_name
 from dray.node.agent.core.task import TaskState
 from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.core.compose import (
     LABEL_ONE_OFF,
     LABEL_SERVICE,
-    get_project_name,
     is_listed_as_running,
 )
 from dray.node.runtime.docker.core.create_request import LABEL_CLUSTER_ID, identity_from_labels
@@ -26,61 +21,6 @@ from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT
 _LABEL_DIRECTORY: Final = f"{LABEL_COMPOSE_PROJECT}.working_dir"
 # Unrelated projects mount the same sockets, devices and settings from these.
 _SYSTEM_DIRECTORIES: Final = ("/dev/", "/etc/", "/proc/", "/run/", "/sys/", "/var/run/")
-
-
-@dataclass(frozen=True, slots=True)
-class NameClaim:
-    """A name that one run of a task's container is to have."""
-
-    name: str
-    project: str
-    service: str
-    container_id: str
-    started_unix_s: float
-    is_tenant: bool
-
-
-def list_name_claims(
-    assigned: AssignedTasks | None, states: Mapping[TaskId, TaskState]
-) -> frozenset[NameClaim]:
-    """Return a claim for each name: during an update, that of the container that serves."""
-    if assigned is None:
-        return frozenset()
-    best: dict[tuple[str, str], tuple[tuple[bool, bool, bool, float], NameClaim]] = {}
-    for task in assigned.tasks.values():
-        slot, entry, state = task.slot, assigned.get_spec_entry(task), states.get(task.task_id)
-        name = find_compose_name(slot, entry, assigned.get_project_parts(slot.project))
-        if not name or state is None or not state.container_id:
-            continue
-        is_wanted = state.is_wanted and not task.stop
-        is_serving = is_wanted and state.state is AttemptState.RUNNING
-        is_alive = state.state in (AttemptState.RUNNING, AttemptState.STOPPING)
-        # A successor runs before it has proved itself, so the older of two keeps the name.
-        rank = (is_serving, is_alive, is_wanted, -state.started_unix_s)
-        if (slot.project, name) not in best or rank > best[slot.project, name][0]:
-            is_tenant = entry.confinement is not None
-            claim = NameClaim(
-                name,
-                slot.project,
-                slot.service,
-                state.container_id,
-                state.started_unix_s,
-                is_tenant,
-            )
-            best[slot.project, name] = (rank, claim)
-    return frozenset(claim for _, claim in best.values())
-
-
-def choose_other_name(holder: EngineJson, project: str, *, is_tenant: bool = False) -> str:
-    """Return the new name of a container whose own a project needs; empty: it keeps that."""
-    labels, is_running = holder["Config"].get("Labels") or {}, holder["State"].get("Running")
-    if identity := identity_from_labels(labels):
-        may_rename = identity.slot.project == project or not (is_running or is_tenant)
-        name = format_attempt_container_name(identity.task_id, identity.slot, identity.attempt)
-        return name if may_rename else ""
-    if get_project_name({"Labels": labels}) == project and not (is_running or is_tenant):
-        return format_displaced_name(holder["Name"].lstrip("/"), holder["Id"])
-    return ""
 
 
 @dataclass(frozen=True, slots=True)

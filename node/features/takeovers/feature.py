@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, assert_never
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError, FailedPrecondition
 from dray.machine.compose_plugin import ComposePlugin, ImportedProject
-from dray.model import ProjectParts
 from dray.node.daemon.node import Feature, Node
 from dray.node.session.relays import Relay
 from dray.views import ComposeAction, ComposeCommand, ComposeReport, PluginReport
@@ -29,23 +28,14 @@ def declare_takeovers(node: Node) -> Feature:
             ComposePlugin().refresh()
 
     return Feature(
-        loops={"compose names": partial(_name, node), "compose guard": partial(_guard, node)},
+        loops={"compose guard": partial(_guard, node)},
         relays={"compose": partial(_serve, weakref.WeakValueDictionary())},
         start=refresh_plugin,
     )
 
 
-async def _name(node: Node) -> None:
-    await _wait_for_project(node, lambda parts: parts.has_compose_names)
-    from dray.node.features.takeovers.names import ContainerNamer
-    from dray.node.runtime.docker.compose import ComposeEngine
-
-    with contextlib.closing(ComposeEngine(node.settings.engine_socket)) as engine:
-        await ContainerNamer(node, engine).run()
-
-
 async def _guard(node: Node) -> None:
-    await _wait_for_project(node, lambda parts: parts.import_node_id == node.identity.node_id)
+    await _wait_for_import(node)
     from dray.node.features.takeovers.guard import ComposeGuard
     from dray.node.runtime.docker.compose import ComposeEngine
 
@@ -53,13 +43,13 @@ async def _guard(node: Node) -> None:
         await ComposeGuard(node, engine).run()
 
 
-async def _wait_for_project(node: Node, is_wanted: Callable[[ProjectParts], bool]) -> None:
-    """Wait until the node has such a project; most never do, and need none of the code."""
+async def _wait_for_import(node: Node) -> None:
+    """Wait until the node has imported a project; most never do, and need none of the code."""
     agent, version = node.agent, -1
     while True:
         version = await agent.tasks.changed.wait(version)
         projects = agent.assigned.projects.values() if agent.assigned else ()
-        if any(map(is_wanted, projects)):
+        if any(parts.import_node_id == node.identity.node_id for parts in projects):
             return
 
 

@@ -17,9 +17,9 @@ from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.data.kinds import classify_driver
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import PortProtocol, PublishedPort
+from dray.node.daemon.container_names import give_name
 from dray.node.daemon.node import Node
 from dray.node.features.takeovers.inspection import read_listening_ports
-from dray.node.features.takeovers.names import give_name
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_LAST_USED,
     build_adoption_labels,

@@ -27,6 +27,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from dray.clock import SystemClock
 from dray.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -197,6 +198,7 @@ class DockerRuntime:
         self._log_defaults = LogDefaults(self._client)
         self._loaded_image_ids: dict[tuple[str, str], str] = {}
         self._layer_index = LayerIndex(self._client)
+        self._created_unix_s = SystemClock().unix_s()
         self._engine_restarts = EngineRestarts(self._client, socket_path)
         self._mounts = MountLister(self._client)
         self._keepers = VolumeKeepers(self._client)
@@ -493,8 +495,8 @@ class DockerRuntime:
             await wait_for_event(listener, timeout_s)
 
     async def was_stopped(self, exited: Container) -> bool:
-        """Return whether `docker stop` or `docker restart` has ended a container's last run."""
-        return await was_stopped(self._client, exited)
+        """Return whether `docker stop`, `kill` or `restart` has ended a container's last run."""
+        return await was_stopped(self._client, exited, self._created_unix_s)
 
     async def was_oom_killed(self, container_id: str) -> bool:
         """Return whether the kernel has killed a process of an ended container for memory."""

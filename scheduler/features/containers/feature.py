@@ -23,6 +23,8 @@ from dray.scheduler.application.feature import Application, Feature
 from dray.scheduler.application.relayed import RelayHandlers
 from dray.scheduler.application.rpc import Emit, Routing, Rpc
 from dray.scheduler.commands.core.ownership.names import NameOwnership
+from dray.scheduler.features.containers.conflicts import list_conflict_symptoms
+from dray.scheduler.features.containers.engine_starts import EngineStartLoop
 from dray.scheduler.features.containers.log_merge import LogMerger
 from dray.scheduler.features.volumes.core.moves import volume_in_use_error
 from dray.scheduler.features.volumes.core.operations import check_editable
@@ -423,4 +425,8 @@ def _check_tenant_access(
     ).check_service(newest if newest.keeps_tasks_of(record.spec) else record.spec, "access")
 
 
-CONTAINERS: Final = Feature(handlers=(ContainerHandlers,))
+CONTAINERS: Final = Feature(
+    handlers=(ContainerHandlers,),
+    leader_loops=lambda daemon: {"starts": EngineStartLoop(daemon.app, daemon.term.fence).run},
+    checks=lambda state, _: {"conflicts": partial(list_conflict_symptoms, state)},
+)

@@ -25,7 +25,6 @@ from dray.scheduler.features.projects.writes import ProjectWriteHandlers
 from dray.scheduler.features.takeovers.core.plan import TakeoverPlan, plan_takeover
 from dray.scheduler.features.takeovers.core.progress import (
     find_closing_reason,
-    list_conflict_symptoms,
     list_takeover_symptoms,
 )
 from dray.scheduler.features.takeovers.core.writes import (
@@ -33,7 +32,6 @@ from dray.scheduler.features.takeovers.core.writes import (
     check_importable,
     end_takeover,
 )
-from dray.scheduler.features.takeovers.engine_starts import EngineStartLoop
 from dray.scheduler.features.takeovers.loop import TakeoverLoop
 from dray.scheduler.features.takeovers.node_calls import send_command
 from dray.scheduler.state.core.lookup import find_node
@@ -315,15 +313,11 @@ def _list_reasons(title: str, reasons: Sequence[str]) -> str:
 
 
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
-    app, fence = daemon.app, daemon.term.fence
-    return {"imports": TakeoverLoop(app, fence).run, "starts": EngineStartLoop(app, fence).run}
+    return {"imports": TakeoverLoop(daemon.app, daemon.term.fence).run}
 
 
 TAKEOVERS: Final = Feature(
     handlers=(TakeoverHandlers,),
     leader_loops=_list_leader_loops,
-    checks=lambda state, _: {
-        "imports": partial(list_takeover_symptoms, state.snapshot),
-        "conflicts": partial(list_conflict_symptoms, state),
-    },
+    checks=lambda state, _: {"imports": partial(list_takeover_symptoms, state.snapshot)},
 )

@@ -10,7 +10,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 
 def add_compose_parts(snapshot: Snapshot, parts: ProjectParts) -> ProjectParts:
-    """Return parts with a project's import, and with Compose's names and labels if it has them."""
+    """Return parts with a project's import, and with Compose's labels on its volumes."""
     record = snapshot.projects.get(parts.project)
     if takeover := snapshot.takeovers.get(parts.project):
         parts = replace(parts, imported_hostnames=takeover.hostnames)
@@ -22,10 +22,9 @@ def add_compose_parts(snapshot: Snapshot, parts: ProjectParts) -> ProjectParts:
             import_directory=takeover.directory,
             import_services=tuple(key.service for key in keys if key in snapshot.services),
         )
-    if not (record and record.source and record.source.has_compose_names):
-        return parts
+    has_names = bool(record and record.source and record.source.has_compose_names)
     volumes = tuple(_add_labels(volume, parts.project) for volume in parts.volumes)
-    return replace(parts, volumes=volumes, has_compose_names=True)
+    return replace(parts, volumes=volumes, has_compose_names=has_names)
 
 
 def _add_labels(volume: VolumeSpec, project: str) -> VolumeSpec:

@@ -52,6 +52,7 @@ class _TaskProblem(enum.Enum):
     CRASH_LOOP = "crash loop"
     INTERRUPTED = "task interrupted"
     ASLEEP = "task asleep"
+    STOPPED = "task stopped"
 
 
 _PHRASE_BY_PROBLEM: Final[Mapping[_TaskProblem, str]] = {
@@ -62,6 +63,7 @@ _PHRASE_BY_PROBLEM: Final[Mapping[_TaskProblem, str]] = {
     _TaskProblem.CRASH_LOOP: "is in a crash loop",
     _TaskProblem.INTERRUPTED: "was restarted",
     _TaskProblem.ASLEEP: "was stopped",
+    _TaskProblem.STOPPED: "was stopped with Docker",
 }
 
 
@@ -144,7 +146,7 @@ def _problem_from_state(report: ObservedAttempt) -> _TaskProblem | None:
     """Return the problem that a task's state indicates, or None."""
     match report.state:
         case AttemptState.FAILED:
-            return _TaskProblem.FAILED
+            return _TaskProblem.STOPPED if report.is_stopped_by_user else _TaskProblem.FAILED
         case AttemptState.COMPLETED if report.is_asleep:
             return _TaskProblem.ASLEEP
         case AttemptState.REJECTED:
@@ -176,6 +178,8 @@ def _task_problem_event(
     detail = report.reason if code in report.reason else f"{code}: {report.reason}".strip(": ")
     detail = detail.removeprefix("it failed with ")
     detail = report.interruption if kind is _TaskProblem.INTERRUPTED else detail
+    if kind is _TaskProblem.STOPPED:
+        detail = "`docker start` or `dray start` starts it"
     message = f"{subject}{more} {_PHRASE_BY_PROBLEM[kind]}{again}" + (
         f": {detail}" if detail else ""
     )

@@ -9,7 +9,6 @@ from dataclasses import replace
 import pytest
 
 from dray.errors import Unavailable
-from dray.model import ProjectSource
 from dray.views import ExecOutput
 from tests.contract.client.rig import running
 from tests.contract.docker_api.callers import SHOP, serve_caller
@@ -27,9 +26,9 @@ async def call(scene, line, body=None):
     return int(head.split()[1]), rest
 
 
-async def run_db_remotely(scene, *, has_compose_names=True):
+async def run_db_remotely(scene):
     """Let shop/db run on the other node."""
-    await scene.admin.apply_project(SHOP, source=ProjectSource(has_compose_names=has_compose_names))
+    await scene.admin.apply_project(SHOP)
     task = a_task(3, a_slot(1, "db"))
     await scene.made.assign({2: [task]})
     scene.made.report(replace(running(task), container_id="3" * 64))
@@ -65,13 +64,8 @@ async def test_exec_gives_the_output_and_never_a_success_that_is_unknown(
         assert (await call(scene, f"POST {path}/start"))[0] == 409
 
 
-@pytest.mark.parametrize(
-    ("caller", "has_compose_names", "status"), [("admin", False, 404), ("viewer", True, 403)]
-)
-async def test_exec_needs_a_project_with_those_names_and_the_right_to_use_the_engine(
-    listener, engine, tmp_path, caller, has_compose_names, status
-) -> None:
+async def test_exec_needs_the_right_to_use_the_engine(listener, engine, tmp_path) -> None:
     """Otherwise the request is treated as any other one for the engine."""
-    async with serve_caller(caller, listener, engine, tmp_path) as scene:
-        await run_db_remotely(scene, has_compose_names=has_compose_names)
-        assert (await call(scene, "POST /containers/shop-db-1/exec", {"Cmd": ["id"]}))[0] == status
+    async with serve_caller("viewer", listener, engine, tmp_path) as scene:
+        await run_db_remotely(scene)
+        assert (await call(scene, "POST /containers/shop-db-1/exec", {"Cmd": ["id"]}))[0] == 403

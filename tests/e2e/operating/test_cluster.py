@@ -130,7 +130,7 @@ def test_containers_and_dns_survive_a_control_plane_outage(
         answers = {_asked(client) for _ in range(30)}
         assert len(answers) > 1, answers
         killed = _a_replica(first)
-        killed.kill()
+        first.crash(killed)
 
         def has_restarted():
             state = first.docker.api.inspect_container(killed.id)["State"]

@@ -64,10 +64,10 @@ def test_a_task_with_the_docker_socket_sees_the_cluster(lab_factory: LabFactory)
         for service in ("all", "ask"):
             assert said(second, service, *SERVICES).splitlines() == running
             by_name = said(second, service, "docker", "ps", "-f", "name=shop_web").splitlines()
-            assert ["dray-shop-web-" in line for line in by_name] == [False, True]
+            assert ["shop-web-" in line for line in by_name] == [False, True]
         members = ("-f", "{{range .Containers}}{{println .Name .IPv4Address}}{{end}}")
         listed = said(second, "ask", "docker", "network", "inspect", *members, "shop_default")
-        assert (listed.count("dray-shop-web-"), listed.count(" 10.")) == (1, 4), listed
+        assert (listed.count("shop-web-"), listed.count(" 10.")) == (1, 4), listed
         assert "inactive" in said(second, "engine", "docker", "info", "--format", "{{.Swarm}}")
         assert said(second, "all", "sh", "-c", FINDS_ITSELF).split() == [
             "shop_all",

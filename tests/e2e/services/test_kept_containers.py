@@ -25,6 +25,11 @@ def find_running(cluster, service):
     return next(found, None)
 
 
+def crash(cluster, container):
+    """Let a container crash on whichever host has it."""
+    next(host for host in cluster.lab.hosts if container in host.containers()).crash(container)
+
+
 def read(cluster, service, *command):
     """Return the words that a command prints in a service's container; none if it fails."""
     status, output, _ = cluster.try_dray("exec", "-T", f"kept/{service}", *command)
@@ -45,7 +50,7 @@ def test_a_container_keeps_its_files_until_it_is_replaced(cluster, tmp_path):
     cluster.up(COMPOSE)
     wait_for_runs(cluster, 1)
     web, sidecar = find_running(cluster, "web"), find_running(cluster, "sidecar")
-    web.kill()
+    crash(cluster, web)
     wait_for_runs(cluster, 2)
     assert [task["restarts"] for task in cluster.tasks("kept", "web")] == [1]
 
@@ -58,7 +63,7 @@ def test_a_container_keeps_its_files_until_it_is_replaced(cluster, tmp_path):
     cluster.dray("restart", "--in-place", "kept/web")
     wait_for_runs(cluster, 4)
     assert read(cluster, "web", "cat", "/copy") == ["run", "run"]
-    sidecar.kill()  # it has no restart policy
+    crash(cluster, sidecar)  # it has no restart policy
     cluster.wait(lambda: cluster.tasks("kept", "sidecar")[0]["state"] == "failed", "it has failed")
     assert "not run again" not in cluster.up(COMPOSE)
     assert (find_running(cluster, "web"), find_running(cluster, "sidecar")) == (web, sidecar)

@@ -145,8 +145,8 @@ async def test_a_missing_device_is_refused(rig: DockerRig) -> None:
         assert refused.kind is RefusalKind.DEVICE_MISSING
 
 
-async def test_only_docker_stop_counts_as_a_stop(rig: DockerRig) -> None:
-    """A signal does not, nor does the stop of an earlier run or of an earlier engine."""
+async def test_only_docker_stop_and_kill_count_as_a_stop(rig: DockerRig) -> None:
+    """A crash does not, nor does what an earlier run, daemon or engine has seen."""
     sleeper = Program(("sleep", "600"), CHILD)
 
     async def end(runtime, container_id, path):
@@ -158,8 +158,15 @@ async def test_only_docker_stop_counts_as_a_stop(rig: DockerRig) -> None:
         exited = await end(runtime, container_id, "stop?t=0")
         assert await runtime.was_stopped(exited)
         await runtime.start(container_id, last_started_unix_s=exited.started_unix_s)
-        exited = await end(runtime, container_id, "kill")
+        await runtime._client.call("POST", f"/containers/{container_id}/kill?signal=WINCH")
+        os.kill((await runtime.inspect(container_id)).pid, signal.SIGKILL)
+        exited = await runtime.wait(container_id)
         assert not await runtime.was_stopped(exited)
+        await runtime.start(container_id, last_started_unix_s=exited.started_unix_s)
+        exited = await end(runtime, container_id, "kill")
+        assert await runtime.was_stopped(exited)
+        async with rig.runtime() as later:
+            assert not await later.was_stopped(exited)
         await runtime.start(container_id, last_started_unix_s=exited.started_unix_s)
         exited = await end(runtime, container_id, "stop?t=0")
         await rig.go_away()

@@ -194,7 +194,7 @@ class Endpoint:
                 return texts | {"LiveRestoreEnabled": True}
         return {
             "GET /version": {"ApiVersion": "1.48", "Version": "28.0.0"},
-            "GET /events": _STREAM,
+            "GET /events": None if "until" in query else _STREAM,  # it keeps no past ones
             "GET /volumes": {"Volumes": list(self.volumes.values())},
             "GET /images/json": list(self.images.values()),
             "GET /system/df": {},

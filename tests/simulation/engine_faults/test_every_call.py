@@ -190,7 +190,7 @@ def test_a_failing_call_of_the_agent_harms_no_other_project(
                 await node.clock.sleep(35.0)
             if await responds(node):  # otherwise the whole node has the fault `docker_away`
                 await node.wait_for(lambda: is_replaced() or is_named(node), NAMED_S)
-            names = [item.name for item in node.rig.agent.damaged.reported]
+            names = [f"{item.project} {item.name}" for item in node.rig.agent.damaged.reported]
             assert not [name for name in names if "shop" in name or "wiki" in name]
             engine.fault = None
             await node.wait_for(lambda: is_replaced() and engine.list_running("wiki"), 400)

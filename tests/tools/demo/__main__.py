@@ -153,7 +153,7 @@ class Demo:
         label = f"dray.task-id={victim['task_id']}"
         found = self._host.containers(label)
         _expect(len(found) == 1, f"{len(found)} containers have the label {label}")
-        found[0].kill()
+        self._host.crash(found[0])
         began_s = time.monotonic()
         wait_for(
             lambda: self._is_back(victim), "the killed one runs again", deadline_s=STEP_LIMIT_S

@@ -8,6 +8,7 @@ from urllib.parse import parse_qs, urlencode
 
 import pytest
 
+from dray.cluster.compose_names import format_compose_name
 from dray.docker_api.core.container_names import (
     add_dray_name_filters,
     drop_keepers,
@@ -40,7 +41,7 @@ def asked(filters: object) -> dict[str, list[str]]:
     ],
 )
 def test_a_name_filter_finds_the_same_tasks_as_in_swarm(name: str) -> None:
-    """A container of `docker compose` with a similar name is found no more often than before."""
+    """A container has its attempt's name until it gets Compose's."""
     patterns = json.loads(asked({"name": [name]})["filters"][0])["name"]
 
     def matches(container: str, *patterns: str) -> bool:
@@ -52,7 +53,7 @@ def test_a_name_filter_finds_the_same_tasks_as_in_swarm(name: str) -> None:
         if matches(format_attempt_container_name(task_id(1), at, 1), *patterns)
     }
     assert found == {key for key in SLOTS if matches(key, name)}
-    assert matches("shop-web-1", *patterns) == matches("shop-web-1", name)
+    assert found == {k for k, at in SLOTS.items() if matches(format_compose_name(at), *patterns)}
 
 
 def test_rewriting_a_name_filter_keeps_the_rest_of_the_query() -> None:

@@ -159,9 +159,8 @@ class World:
 
     def list_containers(self, count: int) -> list[str]:
         """Return the ids and start times of the running containers on the first machines."""
-        script = (
-            "docker ps -q | xargs -r docker inspect -f '{{.Name}} {{.Id}} {{.State.StartedAt}}'"
-        )
+        fields = '{{index .Config.Labels "dray.service"}} {{.Id}} {{.State.StartedAt}}'
+        script = f"docker ps -q | xargs -r docker inspect -f '{fields}'"
         return sorted(line for n in range(count) for line in self.on(n + 1, script).splitlines())
 
     @contextlib.contextmanager

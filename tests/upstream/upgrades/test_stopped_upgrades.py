@@ -27,7 +27,7 @@ def crash_proxy(cluster):
     """Kill the site's proxy, and wait until it runs again."""
     (proxy,) = (item for item in cluster.lab.host(1).containers() if "proxy" in item.name)
     before = list_running(cluster.lab)
-    proxy.kill()
+    cluster.lab.host(1).crash(proxy)
     cluster.wait(lambda: list_running(cluster.lab).items() - before.items(), "it starts again")
 
 

@@ -17,6 +17,7 @@ from dray.model import (
     NodeCondition,
     ServiceKey,
 )
+from dray.model.task import PAUSE_REASON
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reason_text import describe, describe_all, describe_volume_loss
@@ -121,6 +122,8 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
     if report is None:
         is_failed = task.state is SlotState.FAILED  # a job's verdict outlives its task
         return Cause("has failed", text, (logs,)) if is_failed else _wait(key, text)
+    if report.is_stopped_by_user or report.is_paused:
+        return _blame_user(key, task, report)
     if task.state is SlotState.UNHEALTHY and not task.is_crash_looping:
         if report.awaits_ports:
             fix = suggest("dray up", "after correcting the port in the file")
@@ -156,13 +159,27 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
     return _wait(key, "its container runs, but is not ready" if is_silent else text)
 
 
+def _blame_user(key: ServiceKey, task: Task, report: AttemptReport) -> Cause:
+    """Return the cause for a container that a user has stopped or paused."""
+    container, where = report.container_id[:12], f"on {task.node_name}"
+    if report.is_paused:
+        resume = suggest(f"docker unpause {container}", where)
+        return Cause("is paused", PAUSE_REASON, (resume,), may_follow_update=False)
+    actions = (
+        suggest(f"dray start {key.project}/{key.service}", "start it again"),
+        suggest(f"docker start {container}", f"the same, {where}"),
+    )
+    text = f"`docker stop` or `docker kill` was run {where}, so its restart policy does not apply"
+    return Cause("was stopped with Docker", text, actions, may_follow_update=False)
+
+
 def _find_last_failure(
     state: ClusterState, task: Task, report: AttemptReport
 ) -> AttemptReport | None:
     """Return the attempt that has failed last, also while the next one starts."""
     earlier = state.list_earlier_attempts(report.task_id)
     last = next((item for item in (report, *earlier) if item.state > AttemptState.STOPPING), None)
-    if last is None or last.interruption:
+    if last is None or last.interruption or last.is_stopped_by_user:
         return None
     return last if last.state in _FAILED_ATTEMPTS or task.is_crash_looping else None
 

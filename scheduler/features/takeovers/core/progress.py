@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final
 
-from dray.cluster.node_messages import ContainerConflict
 from dray.cluster.problem_kinds import ProblemKind
 from dray.model import ExpectedPorts, NodeCondition, PortProtocol, ServiceKey, SlotKey
 from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.symptoms import Symptom, suggest
+from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import job_key, listeners_key, takeover_key
 from dray.scheduler.store.core.records import JobVerdict
@@ -139,28 +137,3 @@ def list_takeover_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
                 ProblemKind.REPLICAS, project, project, "", takeover.node, message, step
             )
             yield Symptom("takeover", _PROBLEM_GRACE_S, problem)
-
-
-def list_conflict_symptoms(state: ClusterState) -> Iterator[Symptom]:
-    """Yield the containers that nodes have stopped, and those that have a task's name."""
-    observed = state.leader_state.observed.nodes if state.leader_state else {}
-    for node_id, observation in observed.items():
-        if (record := state.snapshot.nodes.get(node_id)) is not None:
-            yield from (_describe_conflict(record.name, item) for item in observation.conflicts)
-
-
-def _describe_conflict(node: str, conflict: ContainerConflict) -> Symptom:
-    project, name = conflict.project, conflict.container
-    if conflict.is_killed:
-        headline = f"Compose's container {name} was started on {node}, beside dray's"
-        cause = f"dray has stopped it, because both would write to the data of {project}"
-        purpose = "in place of Compose, in the cron job, unit or script that has started it"
-        action = suggest("dray compose", purpose)
-    else:
-        headline = f"{project}/{conflict.service} lacks its container name on {node}"
-        cause = f"another container has the name {name}, so `docker exec {name}` reaches that one"
-        action = suggest(f"docker rename {shlex.quote(name)} NAME", f"on {node}")
-    subject, message = f"{name} on {node}", f"{headline}: {cause}"
-    problem = Problem(ProblemKind.NODE, subject, project, "", node, message, action.command)
-    problem = replace(problem, headline=headline, cause=cause, actions=(action,))
-    return Symptom("conflict", 0.0 if conflict.is_killed else _PROBLEM_GRACE_S, problem)

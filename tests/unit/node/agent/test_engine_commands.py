@@ -1,4 +1,4 @@
-"""`docker stop` and `docker start` work on the containers that have Compose's names."""
+"""`docker stop` and `docker start` stop and start a task, as under Compose."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import AttemptState, Mount, MountKind, ProjectParts, RestartCondition, RestartPolicy
+from dray.model import AttemptState, Mount, MountKind, RestartCondition, RestartPolicy
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.runtime.interface import ContainerState
 from tests.support.clusters.node_agent import a_task
@@ -22,7 +22,6 @@ from tests.unit.node.agent.kept_containers import (
     wait_for_engine,
 )
 
-NAMED = ProjectParts("shop", has_compose_names=True)
 FAILED = AttemptState.FAILED
 IDS = (TASK.task_id,)
 
@@ -36,10 +35,10 @@ def rig(tmp_path):
 async def test_a_stopped_container_waits_for_its_start_also_across_daemons(rig):
     """A script copies its files meanwhile."""
     async with rig.daemon():
-        container = rig.engine.containers[await run_first(rig, keeping(), NAMED)]
+        container = rig.engine.containers[await run_first(rig, keeping())]
         rig.engine.stop_by_user(container.container_id)
         report = await rig.reached(FAILED)
-        assert "docker stop" in report.reason
+        assert report.is_stopped_by_user
         assert not report.next_attempt_unix_s
     async with rig.daemon():
         assert not (await rig.reached(FAILED)).next_attempt_unix_s
@@ -59,13 +58,13 @@ async def test_a_container_that_starts_while_its_task_is_dropped_is_removed(rig,
         return await inspect(runtime, reference)
 
     async with rig.daemon():
-        container = rig.engine.containers[await run_first(rig, keeping(), NAMED)]
+        container = rig.engine.containers[await run_first(rig, keeping())]
         rig.engine.stop_by_user(container.container_id)
         await rig.reached(FAILED)
         monkeypatch.setattr(FakeRuntime, "inspect", inspect_after_start)
         rig.engine.start(container)
         await is_asked.wait()
-        await rig.assign(parts=NAMED)
+        await rig.assign()
         has_started.set()
         await wait_for_engine(rig, lambda: not rig.engine.containers)
         await rig.gone()
@@ -91,7 +90,7 @@ async def test_a_successor_with_data_waits_for_a_container_that_was_started_agai
 async def test_a_stop_is_noticed_by_the_next_daemon(rig):
     """An upgrade of dray must not start a database under a backup."""
     async with rig.daemon():
-        container_id = await run_first(rig, keeping(), NAMED)
+        container_id = await run_first(rig, keeping())
     rig.engine.stop_by_user(container_id)
     async with rig.daemon():
         assert not (await rig.reached(FAILED)).next_attempt_unix_s
@@ -100,7 +99,7 @@ async def test_a_stop_is_noticed_by_the_next_daemon(rig):
 async def test_a_crash_after_a_stop_and_a_start_is_restarted(rig):
     """The stop concerns only the run that it has ended."""
     async with rig.daemon():
-        container = rig.engine.containers[await run_first(rig, keeping(), NAMED)]
+        container = rig.engine.containers[await run_first(rig, keeping())]
         rig.engine.stop_by_user(container.container_id)
         await rig.reached(FAILED)
         rig.engine.start(container)
@@ -119,15 +118,28 @@ async def test_a_reboot_starts_a_stopped_container_as_docker_does(
     """Only `always` does."""
     async with rig.daemon():
         entry = keeping(restart=RestartPolicy(condition))
-        rig.engine.stop_by_user(await run_first(rig, entry, NAMED))
+        rig.engine.stop_by_user(await run_first(rig, entry))
         await rig.reached(FAILED)
     monkeypatch.setattr(DataDirectory, "read_boot_id", lambda _: "another boot")
     async with rig.daemon():
         assert not (await rig.reached(state, attempt=attempt)).next_attempt_unix_s
 
 
-async def test_other_projects_keep_their_restart_policy(rig):
-    """Programs may rely on that, as in Swarm."""
+async def test_a_service_that_replaces_its_containers_keeps_its_restart_policy(rig):
+    """Swarm's tools rely on that."""
+    async with rig.daemon():
+        rig.engine.stop_by_user(await run_first(rig, replace(keeping(), keeps_container=False)))
+        await rig.reached(RUNNING, attempt=2)
+
+
+async def test_a_stop_by_a_restarted_engine_is_not_a_users(rig, monkeypatch):
+    """Without live-restore, a new engine stops what it finds running, and records that."""
+    wait = FakeRuntime.wait
+
+    async def wait_across_restart(*arguments):
+        return replace(await wait(*arguments), is_ended_by_engine=True)
+
+    monkeypatch.setattr(FakeRuntime, "wait", wait_across_restart)
     async with rig.daemon():
         rig.engine.stop_by_user(await run_first(rig, keeping()))
         await rig.reached(RUNNING, attempt=2)

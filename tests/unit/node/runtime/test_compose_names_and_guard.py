@@ -14,8 +14,8 @@ from dray.model import Assignment, AttemptState, Confinement, ProjectParts, Volu
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import format_attempt_container_name
 from dray.node.agent.core.task import TaskState
+from dray.node.daemon.container_names import FREE_NAME_DELAY_S, ContainerNamer, give_name
 from dray.node.features.takeovers import guard
-from dray.node.features.takeovers.names import ContainerNamer, give_name
 from dray.node.system.faults import FaultRegistry
 from tests.support.builders import CLUSTER_ID, a_record, a_service, a_slot, a_task, node_id
 
@@ -40,7 +40,6 @@ class Server:
         self.parts = ProjectParts(
             "shop",
             volumes=volumes,
-            has_compose_names=True,
             import_node_id=node_id(1),
             import_directory="/srv/shop",
             import_services=("db", "web"),
@@ -166,14 +165,18 @@ async def test_composes_stopped_container_makes_room_and_gets_its_name_back():
     assert server.find("shop-db-1") == "old"
 
 
-async def test_another_programs_container_keeps_the_name_and_is_reported():
-    """The name is given as soon as it is free."""
+@pytest.mark.parametrize("is_task", [False, True])
+async def test_a_stopped_container_of_another_owner_keeps_the_name_and_is_reported(is_task):
+    """The name is given once it has stayed free, so that the owner can replace its container."""
     server = Server()
-    server.add("other", "shop-db-1", {}, state="exited")
     server.set_task(1)
+    labels = server.containers["1"]["Labels"] | {"dray.project": "blog"} if is_task else {}
+    server.add("other", "shop-db-1", labels, state="exited")
     assert not await server.namer.update()
     assert server.host.faults.list_conflicts() == (ContainerConflict("shop", "db", "shop-db-1"),)
     del server.containers["other"]
+    assert not await server.namer.update()
+    server.now_s += FREE_NAME_DELAY_S
     assert await server.namer.update()
     assert (server.find("shop-db-1"), server.host.faults.list_conflicts()) == ("1", ())
 
