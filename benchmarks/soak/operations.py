@@ -67,7 +67,7 @@ RESTART_TIMEOUT_S: Final = 60.0
 FAILOVER_TIMEOUT_S: Final = 45.0
 SHUTDOWN_TIMEOUT_S: Final = 120.0
 DAMAGE_TIMEOUT_S: Final = 90.0  # from the boot until `dray status` names the container
-_LIST_NAMES: Final = ("docker", "ps", "--format", "{{.Names}}")
+_LIST_IDS: Final = ("docker", "ps", "--quiet")
 _INSPECT_LAYER: Final = ("docker", "inspect", "-f", "{{.GraphDriver.Data.UpperDir}}")
 FENCE_TIMEOUT_S: Final = 20.0
 SETTLE_TIMEOUT_S: Final = 120.0  # for the cluster to finish what an interrupted command began
@@ -750,9 +750,9 @@ class Operator:
     def _damage_container(self, action: Action) -> None:
         """Let a power cut empty a file of one container's layer; remove it once dray names it."""
         with self._target(action) as host:
-            names = host.exec([*_LIST_NAMES, "-f", "label=dray.project=shop"]).stdout
-            name = action.rng.choice(sorted(names.split()) or [""])
-            layer = host.exec([*_INSPECT_LAYER, name], check=False).stdout.strip()
+            ids = host.exec([*_LIST_IDS, "-f", "label=dray.project=shop"]).stdout
+            container = action.rng.choice(sorted(ids.split()) or [""])
+            layer = host.exec([*_INSPECT_LAYER, container], check=False).stdout.strip()
             if not layer.endswith("/diff"):  # it has just gone, or the engine has another store
                 raise _NoHost
             start = action.fields["start"] = time.time()
@@ -760,13 +760,13 @@ class Operator:
             with self._powered_off(host):
                 self._cluster.sleep(action.rng.uniform(2, 20))
             self._recorder.add(Operation(Kind.POWER_CUT, start, time.time(), host.name))
-            if name in host.exec([*_LIST_NAMES, "-a"]).stdout.split():
-                action.fields["detail"] = name
+            if container in host.exec([*_LIST_IDS, "-a"]).stdout.split():
+                action.fields["detail"] = container
                 action.fields["succeeded"] = self._await(
-                    lambda: name in self._cluster.dray("status", "--verbose").stdout,
+                    lambda: container in self._cluster.dray("status", "--verbose").stdout,
                     DAMAGE_TIMEOUT_S,
                 )
-                host.exec(["docker", "rm", "-f", name], check=False)
+                host.exec(["docker", "rm", "-f", container], check=False)
 
     def _hang_and_fail_over(self, action: Action) -> None:
         """Freeze the engine beside the replicated volume for longer than its `volume_loss`."""

@@ -9,6 +9,7 @@ import pytest
 
 from dray.model import AttemptState, Mount, MountKind, RestartCondition, RestartPolicy
 from dray.node.agent.disk.data_directory import DataDirectory
+from dray.node.agent.tasks import task_steps
 from dray.node.runtime.interface import ContainerState
 from tests.support.clusters.node_agent import a_task
 from tests.support.fakes.runtime import FakeRuntime
@@ -172,8 +173,9 @@ async def test_a_started_container_is_stopped_once_the_leader_forbids_it(rig):
         await rig.until(lambda: not agent.tasks.list_started_kept_tasks(), "it is withdrawn")
 
 
-async def test_a_created_task_gets_a_container_that_runs_only_after_a_start(rig):
+async def test_a_created_task_gets_a_container_that_runs_only_after_a_start(rig, monkeypatch):
     """It arrives with its stop, and returns to that container."""
+    monkeypatch.setattr(task_steps, "RENAME_TIMEOUT_S", 0.0)  # nothing renames it here
     async with rig.daemon():
         await rig.assign(a_task(stop=True), entries=(replace(keeping(), creates_container=True),))
         container_id = (await rig.reached(AttemptState.STOPPED)).container_id

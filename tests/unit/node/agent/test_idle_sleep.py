@@ -137,6 +137,15 @@ async def test_an_idle_container_sleeps_and_a_connection_wakes_it() -> None:
         assert world.network.watched == {ADDRESS: False}
 
 
+async def test_a_paused_container_does_not_fall_asleep() -> None:
+    """The next connection would start it, although its user has not resumed it."""
+    world = IdleTask()
+    world.tasks.set_paused("c", is_paused=True)
+    async with world.watching():
+        await world.clock.advance(FALLS_ASLEEP_S)
+        assert world.state.state is S.RUNNING
+
+
 async def test_a_connection_during_the_idle_stop_wakes_the_container() -> None:
     """Their first packets were dropped, and they try again."""
     world = IdleTask()

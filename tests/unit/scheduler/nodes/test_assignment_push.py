@@ -89,10 +89,11 @@ def test_an_assignment_includes_only_resources_that_its_tasks_use() -> None:
     assert share is not None
     entry = replace(record.spec_entry, expected_ports=ExpectedPorts(), files=(CONFIG,))
     assert share.assignment.specs == (entry,)
+    labels = (("com.docker.compose.project", "shop"), ("com.docker.compose.volume", "data"))
     assert parts(snapshot) == ProjectParts(
         "shop",
         (PROJECT.spec.networks[1],),
-        (PROJECT.spec.volumes[0],),
+        (replace(PROJECT.spec.volumes[0], labels=labels),),
         (),
         (LOGIN, CONFIG),
         (ServiceAddress("web", "10.224.0.1"),),
