@@ -216,24 +216,22 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
     def act(args: argparse.Namespace, context: Context) -> ExitCode:
 
         from dray.cli.workflows.diagnostics.changed_files import list_drain_warnings
-        from dray.cli.workflows.wait.drained import DrainProblems, predict_drain_problems
+        from dray.cli.workflows.wait.drained import describe_staying_tasks
         from dray.model import Availability
 
         wanted: Availability = Availability[name]
         for node in args.nodes:
             is_drained = wanted is Availability.DRAIN
-            predict = partial(predict_drain_problems, node=node)
-            problems = context.call(predict) if is_drained else DrainProblems()
+            staying = ""
             if is_drained:
+                staying = context.call(partial(describe_staying_tasks, node=node))
                 for warning in context.call(partial(list_drain_warnings, node=node)):
                     context.warn(f"warning: {warning}")
-            reply = _update_node(context, node, availability=wanted)
-            if reply.leaves_anonymous_data:  # printed already
-                problems = problems._replace(data_left_behind_warning="")
+            _update_node(context, node, availability=wanted)
             effect = f" ({_EFFECT_BY_AVAILABILITY[name]})" if context.out.isatty() else ""
             print(f"node {node}: {wanted.name.lower()}{effect}", file=context.out)
-            for problem in filter(None, problems):
-                context.warn(f"node {node}: {problem}")
+            if staying:
+                context.warn(f"node {node}: {staying}")
         return ExitCode.CONVERGED
 
     return act

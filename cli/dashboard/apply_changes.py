@@ -42,7 +42,7 @@ from dray.cli.workflows.services.remove import remove_services
 from dray.cli.workflows.services.selection import find_dependencies, list_stopped_replicas
 from dray.cli.workflows.storage.cleanup import execute_prune_plans, fetch_needed_images
 from dray.cli.workflows.storage.inventory import fetch_inventory
-from dray.cli.workflows.wait.drained import predict_drain_problems
+from dray.cli.workflows.wait.drained import describe_staying_tasks
 from dray.client import Client, Write
 from dray.cluster.revisions import may_have_served_traffic
 from dray.errors import FailedPrecondition
@@ -120,7 +120,7 @@ async def _preview_availability(change: SetAvailability, client: Client) -> Conf
         reply = await client.update_node(node, _DRY_RUN, availability=change.availability)
         actions += reply.actions
         if change.availability is Availability.DRAIN:
-            staying += await predict_drain_problems(client, node)
+            staying += (await describe_staying_tasks(client, node), *reply.header.warnings)
             staying += await list_drain_warnings(client, node)
     return availability_confirmation(change, actions, [text for text in staying if text])
 

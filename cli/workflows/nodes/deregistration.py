@@ -12,7 +12,7 @@ from dray.addresses import HostPort
 from dray.cli.base.connection import open_client
 from dray.cli.base.context import Context
 from dray.cli.base.settings import CliSettings
-from dray.cli.workflows.wait.drained import predict_drain_problems
+from dray.cli.workflows.wait.drained import describe_staying_tasks
 from dray.client import Client, Write
 from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied, Unavailable
 from dray.model import Availability
@@ -59,9 +59,7 @@ class RegisteredNode:
     async def describe_unmovable_tasks(self) -> str:
         """Return which tasks could not move away, as a sentence; empty: all can."""
         with _SuppressIfRemoved():
-            return (
-                await predict_drain_problems(self._client, self._node_id)
-            ).unmovable_tasks_warning
+            return await describe_staying_tasks(self._client, self._node_id)
         return ""
 
     async def check_data(self) -> None:

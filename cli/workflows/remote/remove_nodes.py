@@ -28,7 +28,7 @@ from dray.cli.workflows.remote.setup_steps import (
     raise_problems,
     run_on_each,
 )
-from dray.cli.workflows.wait.drained import predict_drain_problems
+from dray.cli.workflows.wait.drained import describe_staying_tasks
 from dray.client import Client, Write
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.leaving import wait_until_drained
@@ -80,12 +80,8 @@ async def _remove_node(
     await client.remove_node(node_id, Write(dry_run=True), force=must_drain or args.force)
     if must_drain:
         await registration.check_data()
-        problems = await predict_drain_problems(client, node_id)
-        if stuck := problems.unmovable_tasks_warning:
+        if stuck := await describe_staying_tasks(client, node_id):
             raise FailedPrecondition(f"node {name}: {stuck}", hint="--force removes it anyway")
-        if left_behind := problems.data_left_behind_warning:
-            hint = f"if that data may be lost, run `dray node drain {name}` first"
-            raise FailedPrecondition(f"node {name}: {left_behind}", hint=hint)
         for warning in await list_drain_warnings(client, node_id):
             report(f"warning: {warning}")
         await registration.drain()

@@ -1,16 +1,14 @@
-"""Predicts what a drain would leave behind, and waits until the node may be switched off."""
+"""Predicts which tasks a drain would not move, and waits until the node may be switched off."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.exit_status import ExitCode
-from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.data.catalogue import is_disposable_path
 from dray.errors import DrayError, PermissionDenied
-from dray.model import Availability, NodeCondition, SlotKey
+from dray.model import Availability, SlotKey
 from dray.views import CheckDrainResponse, PlannedActionKind, SlotState
 from dray.views.text import describe_risk, join_truncated
 
@@ -19,28 +17,16 @@ if TYPE_CHECKING:
     from dray.client import Client
 
 
-STORAGE_TIMEOUT_S: Final = 2.0  # a node is often drained because it does not respond
 _RISKS_TIMEOUT_S: Final = 3.0
 _POLL_INTERVAL_MIN_S: Final = 1.0
 _POLL_INTERVAL_MAX_S: Final = 4.0
 _HARMFUL_SEVERITIES: Final = ("outage", "data-loss")
 _ACTIVE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.STARTING, SlotState.UNHEALTHY})
 _NAMES_SHOWN_MAX: Final = 3
-_VOLUMES_UNKNOWN_WARNING: Final = (
-    "the node did not list its volumes; tasks that have anonymous ones will start on another "
-    "node without their data"
-)
 
 
-class DrainProblems(NamedTuple):
-    """Sentences about the tasks that stay, and about those that lose data; empty: there is none."""
-
-    unmovable_tasks_warning: str = ""
-    data_left_behind_warning: str = ""
-
-
-async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
-    """Return the problems of a drain of a node that begins now.
+async def describe_staying_tasks(client: Client, node: str) -> str:
+    """Return which tasks a drain of a node that begins now would not move; empty: none.
 
     Call this before the drain: once tasks are moving, they cannot be told from those that stay.
 
@@ -51,10 +37,10 @@ async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
 
     existing = (await client.get_node(node)).node
     if existing is None or existing.record.availability is Availability.DRAIN:
-        return DrainProblems()
+        return ""
     plan = await client.update_node(node, Write(dry_run=True), availability=Availability.DRAIN)
     if plan.header.is_observed is False:
-        return DrainProblems()  # without a leader there is no plan
+        return ""  # without a leader there is no plan
     moving = {action.slot for action in plan.actions if action.to_node}
     leaving = moving | {
         action.slot for action in plan.actions if action.kind is PlannedActionKind.STOP
@@ -75,26 +61,7 @@ async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
             if task.node_id != existing.record.node_id and task.state in _ACTIVE_STATES
         }
         staying = [slot for slot in staying if slot not in succeeded]
-    is_ready = existing.condition is NodeCondition.READY
-    try:
-        with_data = moving & await _slots_with_anonymous_volumes(client, node) if moving else set()
-        has_files = plan.leaves_anonymous_data
-        left_behind = _describe_data_left_behind(with_data) if with_data and has_files else ""
-    except DrayError, TimeoutError:
-        left_behind = _VOLUMES_UNKNOWN_WARNING if is_ready else ""  # else its tasks move anyway
-    return DrainProblems(_describe_unmovable_tasks(staying) if staying else "", left_behind)
-
-
-async def _slots_with_anonymous_volumes(client: Client, node: str) -> set[SlotKey]:
-    """Return the slots that mount an anonymous volume which has no pin, and so stays behind."""
-    async with asyncio.timeout(STORAGE_TIMEOUT_S):
-        storage = await client.list_storage(node)
-    return {
-        SlotKey(volume.project, key.service, key.slot)
-        for volume in storage.volumes
-        if volume.users and not volume.generation and (key := parse_anonymous_key(volume.key))
-        if not is_disposable_path(key.container_path)
-    }
+    return _describe_unmovable_tasks(staying) if staying else ""
 
 
 def _describe_unmovable_tasks(slots: Collection[SlotKey]) -> str:
@@ -105,16 +72,6 @@ def _describe_unmovable_tasks(slots: Collection[SlotKey]) -> str:
     return (
         f"{count} until another node can take {pronoun} ({names}); "
         f"`dray explain {services[0]}` says why"
-    )
-
-
-def _describe_data_left_behind(slots: Collection[SlotKey]) -> str:
-    slot_names = [f"{slot.project}/{slot.service}.{slot.slot}" for slot in sorted(slots)]
-    names = join_truncated(slot_names, _NAMES_SHOWN_MAX)
-    return (
-        f"{names} will start on another node without the data of "
-        f"{'its' if len(slots) == 1 else 'their'} anonymous volumes, which stays here "
-        "(`dray volume ls`)"
     )
 
 

@@ -14,6 +14,7 @@ from typing import Final, assert_never
 
 from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
 from dray.scheduler.planning.placement.preempt import EvictionAllowance
+from dray.scheduler.planning.reconcile.data.anonymous_pins import find_unpinned_files
 from dray.scheduler.planning.reconcile.data.layer_databases import find_reported_layer
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -123,8 +124,11 @@ def slots_over_budget(
             context.is_drained(item.node_id) or item.task.task_id in context.departures_by_task
             for item in held[number]
             if not item.task.stop
-            # One that stays with its database must not use up the turn of the others.
+            # One that stays with its data must not use up the turn of the others.
             and not find_reported_layer(context, item.node_id, item.task)
+            and not find_unpinned_files(
+                context.snapshot, context.node_observation(item.node_id), item.task.slot
+            )
         )
     )
     return frozenset(number for number in leaving if not budget.claim(number))

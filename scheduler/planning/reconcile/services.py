@@ -41,7 +41,6 @@ from dray.scheduler.planning.reconcile.completed_slots import (
     withhold_new_tasks,
 )
 from dray.scheduler.planning.reconcile.data.anonymous_pins import (
-    find_anonymous_database,
     list_awaited_nodes,
     list_database_waits,
     update_anonymous_pins,
@@ -94,6 +93,7 @@ from dray.scheduler.planning.reconcile.slots import (
     DesiredSlot,
     UnchangedSlotCheck,
     create_first_task,
+    find_files_left_by_move,
     plan_slot,
     stop_or_forget_tasks,
 )
@@ -722,10 +722,10 @@ def _slots_that_must_stay(
         plan.add_note(key, reasons.ReplacementStarting(key.service, first, node))
     for item in (item for items in held.values() for item in items):
         node_state = context.observed.nodes.get(item.node_id)
-        path = find_anonymous_database(context.snapshot, node_state, item.task.slot)
-        if path and context.is_drained(item.node_id):
+        if path := find_files_left_by_move(context, spec, item):
             stay |= {item.task.slot.slot}
-            plan.add_note(key, reasons.AnonymousDatabaseStays(path))
+            if all(note.reason != reasons.AnonymousDatabaseStays(path) for note in plan.notes):
+                plan.add_note(key, reasons.AnonymousDatabaseStays(path))
         if (
             node_state is not None
             and node_state.is_shutting_down

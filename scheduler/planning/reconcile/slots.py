@@ -41,6 +41,7 @@ from dray.scheduler.planning.reconcile.actions import (
     MoveTask,
     StopTask,
 )
+from dray.scheduler.planning.reconcile.data.anonymous_pins import find_unpinned_files
 from dray.scheduler.planning.reconcile.failover import (
     awaits_handover,
     find_project_wait,
@@ -484,13 +485,28 @@ def _reason_to_move(
     if is_isolated and (slot.may_leave_node or not slot.has_shared_data):
         return ActionReason.NODE_ISOLATED
     if slot.spec is not None and not _is_node_still_eligible(context, slot.spec, item.node_id):
-        return ActionReason.NODE_UNSUITABLE
+        return (
+            None
+            if find_files_left_by_move(context, slot.spec, item)
+            else ActionReason.NODE_UNSUITABLE
+        )
     if slot.spec is not None and _is_sidecar_left_behind(context, slot.spec, item):
         return ActionReason.NODE_UNSUITABLE
     leaving = context.departures_by_task.get(item.task.task_id)
     return (
         leaving.reason if leaving is not None and slot.may_leave_node and not is_awaited else None
     )
+
+
+def find_files_left_by_move(context: PlanningContext, spec: ServiceSpec, item: AssignedTask) -> str:
+    """Return the anonymous volume that keeps a task on a drained or unsuitable node, or ""."""
+    node = context.node_observation(item.node_id)
+    if item.task.stop or node is None or not node.anonymous_data:
+        return ""
+    is_unwanted = context.is_drained(item.node_id) or not _is_node_still_eligible(
+        context, spec, item.node_id
+    )
+    return find_unpinned_files(context.snapshot, node, item.task.slot) if is_unwanted else ""
 
 
 def _is_sidecar_left_behind(

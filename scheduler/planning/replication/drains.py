@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.member_sets import list_peer_nodes
@@ -12,6 +12,7 @@ from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.planning.replication.remains import list_anonymous_paths
 from dray.scheduler.planning.replication.trial_placement import list_sidecars, list_slots
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import AnonymousPath
 from dray.views import PlannedAction, PlannedActionKind
 
 
@@ -22,7 +23,7 @@ def list_drain_moves(view: ReplicationView) -> Iterator[PlannedAction]:
             continue
         holders = list_drain_targets(view.snapshot, group)
         targets = [node for node in holders if not view.explain_unsuitable(group, node)]
-        if not targets or explain_immovable(group):
+        if not targets or explain_immovable(group) or explain_caches(group):
             continue
         if find_layer_refusal(view.snapshot, view.observed.nodes, group.keys):
             continue
@@ -47,7 +48,7 @@ def list_movable_volumes(
         for group in list_groups(snapshot)
         if group.node_id == node_id
         and (group.holders if is_leaving else list_drain_targets(snapshot, group))
-        and not explain_immovable(group)
+        and not (explain_immovable(group) or explain_caches(group))
         for volume in group.volumes
     )
 
@@ -65,12 +66,27 @@ def explain_immovable(group: VolumeGroup) -> str:
     return f"its services also need {', '.join(group.unreplicated_data[:5])}, without a replica"
 
 
+def explain_caches(group: VolumeGroup) -> str:
+    """Return the anonymous volumes that only a user's own move may leave behind; empty: none."""
+    paths = list_anonymous_paths(group, of_caches=True)
+    if not paths:
+        return ""
+    return (
+        f"the files in {_name_paths(paths)} are in an anonymous volume, which has no replica; to "
+        f"go on without them, run `dray volume move {group.volumes[0].display_name} NODE`"
+    )
+
+
+def _name_paths(paths: Sequence[AnonymousPath]) -> str:
+    return ", ".join(f"{item.path} of {item.project}/{item.service}" for item in paths[:3])
+
+
 def explain_anonymous_data(group: VolumeGroup, view: ReplicationView | None = None) -> str:
     """Return the anonymous volumes that would start empty on another node; empty: none."""
     paths = list_anonymous_paths(group, view)
     if not paths:
         return ""
-    places = ", ".join(f"{item.path} of {item.project}/{item.service}" for item in paths[:3])
+    places = _name_paths(paths)
     return (
         f"the files in {places} are in an anonymous volume, which has no replica; copy them to a "
         "replicated volume and mount it at exactly that path, or mount a tmpfs there if they may "

@@ -11,7 +11,7 @@ from typing import Final
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.model import NodeCondition, ServiceKey, SlotKey
-from dray.scheduler.planning.reconcile.data.anonymous_pins import may_be_data
+from dray.scheduler.planning.reconcile.data.anonymous_pins import is_in_use, may_be_data
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import has_other_mount
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
@@ -52,15 +52,17 @@ def _outlives_daemon(view: ReplicationView, group: VolumeGroup) -> bool:
 
 
 def list_anonymous_paths(
-    group: VolumeGroup, view: ReplicationView | None = None
+    group: VolumeGroup, view: ReplicationView | None = None, *, of_caches: bool = False
 ) -> tuple[AnonymousPath, ...]:
     """Return where a group's services keep data in anonymous volumes that are not in the group.
 
     Without a view, or while the node has not reported to this leader, the stored paths count.
+    With `of_caches`, it returns the written volumes that a failover may leave behind instead.
     """
     node = view.observed.nodes.get(group.node_id) if view else None
     if node is None or not node.has_reported_all_volumes:
-        paths = {item for volume in group.volumes for item in volume.state.anonymous_paths}
+        states = (volume.state for volume in group.volumes)
+        paths = {p for s in states for p in (s.cache_paths if of_caches else s.anonymous_paths)}
     else:
         replicated = set(_list_own_anonymous(group))
         paths = {
@@ -68,7 +70,9 @@ def list_anonymous_paths(
             for slot, path in node.anonymous_data
             if (spec := group.services.get(slot.service_key)) is not None
             and slot.slot <= max(1, spec.mode.replicas)  # others are left from a scale-down
-            and may_be_data(spec, path, has_database=(slot, path) in node.anonymous_databases)
+            and is_in_use(spec, path)
+            and of_caches
+            != may_be_data(spec, path, has_database=(slot, path) in node.anonymous_databases)
             and (slot, path) not in replicated
         }
     return tuple(sorted(p for p in paths if _is_still_anonymous(group, p)))[:ANONYMOUS_PATHS_MAX]
@@ -94,5 +98,6 @@ def with_remains(
     return replace(
         state,
         anonymous_paths=list_anonymous_paths(group, view),
+        cache_paths=list_anonymous_paths(group, view, of_caches=True),
         has_host_outlived_daemon=has_outlived or _outlives_daemon(view, group),
     )

@@ -87,6 +87,7 @@ class VolumeReplication:
         addresses: Where the witnesses of `leases` were last seen.
         reverting_to: The snapshot that must replace its data before any task uses it; empty: none.
         anonymous_paths: Where its services keep files in anonymous volumes, at most 16.
+        cache_paths: Likewise for caches and logs, which hold up a drain but no failover.
         has_host_outlived_daemon: Its node's host has responded long after its daemon, and the
             node has not connected since.
         conversion_error: Why its conversion failed or was postponed.
@@ -109,6 +110,7 @@ class VolumeReplication:
     lost_writes: tuple[LostWrites, ...] = ()
     retries_conversion: bool = False
     converted_unix_s: float = 0.0
+    cache_paths: tuple[AnonymousPath, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

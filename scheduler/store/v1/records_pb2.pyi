@@ -1043,6 +1043,7 @@ class VolumeReplication(_message.Message):
     CONVERTED_UNIX_S_FIELD_NUMBER: _builtins.int
     ANONYMOUS_PATHS_FIELD_NUMBER: _builtins.int
     HAS_HOST_OUTLIVED_DAEMON_FIELD_NUMBER: _builtins.int
+    CACHE_PATHS_FIELD_NUMBER: _builtins.int
     is_pooled: _builtins.bool
     """The copy is in its node's storage pool."""
     problem: _builtins.str
@@ -1086,6 +1087,12 @@ class VolumeReplication(_message.Message):
     def anonymous_paths(self) -> _containers.RepeatedCompositeFieldContainer[Global___AnonymousPath]:
         """Where its services keep files in anonymous volumes, which have no replica; at most 16."""
 
+    @_builtins.property
+    def cache_paths(self) -> _containers.RepeatedCompositeFieldContainer[Global___AnonymousPath]:
+        """Where its services keep caches or logs in anonymous volumes, which hold up a drain but no
+        failover; at most 16.
+        """
+
     def __init__(
         self,
         *,
@@ -1102,10 +1109,11 @@ class VolumeReplication(_message.Message):
         converted_unix_s: _builtins.float = ...,
         anonymous_paths: _abc.Iterable[Global___AnonymousPath] | None = ...,
         has_host_outlived_daemon: _builtins.bool = ...,
+        cache_paths: _abc.Iterable[Global___AnonymousPath] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "conversion_error", b"conversion_error", "converted_unix_s", b"converted_unix_s", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_pooled", b"is_pooled", "leases", b"leases", "lost_writes", b"lost_writes", "problem", b"problem", "promotions", b"promotions", "retries_conversion", b"retries_conversion", "reverting_to", b"reverting_to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "cache_paths", b"cache_paths", "conversion_error", b"conversion_error", "converted_unix_s", b"converted_unix_s", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_pooled", b"is_pooled", "leases", b"leases", "lost_writes", b"lost_writes", "problem", b"problem", "promotions", b"promotions", "retries_conversion", b"retries_conversion", "reverting_to", b"reverting_to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

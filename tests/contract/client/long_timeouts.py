@@ -18,7 +18,6 @@ _TIMEOUTS = (
     "dray.cli.parser.completion_candidates.RESPONSE_TIMEOUT_S",
     "dray.cli.web.permissions.TIMEOUT_S",
     "dray.cli.web.session_clients.FIRST_STATE_TIMEOUT_S",
-    "dray.cli.workflows.wait.drained.STORAGE_TIMEOUT_S",
     "dray.cli.workflows.wait.urls._FETCH_TIMEOUT_S",
     "dray.deploy.waiting.FETCH_TIMEOUT_S",
     "dray.docker_api.container_mirror._FIRST_REFRESH_TIMEOUT_S",

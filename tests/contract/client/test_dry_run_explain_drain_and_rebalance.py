@@ -6,15 +6,13 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from unittest.mock import AsyncMock
 
 import pytest
 
-from dray.cli.workflows.wait import drained
-from dray.cli.workflows.wait.drained import predict_drain_problems
+from dray.cli.workflows.wait.drained import describe_staying_tasks
 from dray.client import Client, ClientLimits, Write
 from dray.cluster.relay_messages import OpenRelay
-from dray.errors import InvalidRequest, RevisionConflict, Unavailable
+from dray.errors import InvalidRequest, RevisionConflict
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -49,7 +47,6 @@ from dray.views import (
     RolloutState,
     SlotState,
     StorageAnswer,
-    StoredVolume,
 )
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.support.builders import (
@@ -118,7 +115,7 @@ async def test_tasks_that_cannot_leave_a_drained_node_are_reported() -> None:
         await made.assign({1: [a_task(1), a_task(2, a_slot(2))]})
         made.report(running(a_task(1)), running(a_task(2, a_slot(2))))
         made.lead()
-        assert (await predict_drain_problems(client, "n1")).unmovable_tasks_warning == (
+        assert await describe_staying_tasks(client, "n1") == (
             "2 tasks stay until another node can take them (shop/web); "
             "`dray explain shop/web` says why"
         )
@@ -176,39 +173,18 @@ async def test_a_drain_blocked_by_a_volume_suggests_volume_move() -> None:
         ) in problems
 
 
-async def test_a_drain_warns_of_anonymous_volumes_that_stay_behind(monkeypatch) -> None:
-    """Only those count that have files and a moving replica; a silent node is named as such."""
-    volumes = (
-        StoredVolume("a", project="shop", key="web.1.x7k2mq@/data", users=("shop/web.1",)),
-        StoredVolume("b", project="shop", key="web.2.aaaaaa@/data"),
-    )
+async def test_a_drain_names_the_replica_that_stays_with_its_anonymous_volume() -> None:
+    """The other one has written nothing, and moves."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
         await client.apply_project(project_of(a_service("web", replicas=2)))
         await made.assign({1: [a_task(1), a_task(2, a_slot(2))]})
         made.report(running(a_task(1)), running(a_task(2, a_slot(2))))
-        made.lead()
-
-        async def list_storage(_client, _node):
-            return StorageAnswer(volumes=volumes)
-
-        monkeypatch.setattr(Client, "list_storage", list_storage)
-        assert not (await predict_drain_problems(client, "n1")).data_left_behind_warning
         nodes = dict(made.observed.nodes)
         nodes[node_id(1)] = replace(nodes[node_id(1)], anonymous_data={(a_slot(1), "/data")})
         made.observed = replace(made.observed, nodes=nodes)
         made.lead()
-        assert (await predict_drain_problems(client, "n1")).data_left_behind_warning == (
-            "shop/web.1 will start on another node without the data of its anonymous volumes, "
-            "which stays here (`dray volume ls`)"
-        )
-        monkeypatch.setattr(Client, "list_storage", AsyncMock(side_effect=Unavailable("no stream")))
-        warning = (await predict_drain_problems(client, "n1")).data_left_behind_warning
-        assert "did not list its volumes" in warning
-        monkeypatch.setattr(Client, "list_storage", lambda *_: asyncio.Event().wait())
-        monkeypatch.setattr(drained, "STORAGE_TIMEOUT_S", 0.0)
-        warning = (await predict_drain_problems(client, "n1")).data_left_behind_warning
-        assert "did not list its volumes" in warning
+        assert (await describe_staying_tasks(client, "n1")).startswith("1 task stays")
 
 
 async def test_a_task_being_replaced_on_another_node_does_not_block_a_drain() -> None:
@@ -220,7 +196,7 @@ async def test_a_task_being_replaced_on_another_node_does_not_block_a_drain() ->
         await made.assign({1: [a_task(1)], 2: [successor]})
         made.report(running(a_task(1)), replace(running(successor), state=AttemptState.STARTING))
         made.lead()
-        assert not any(await predict_drain_problems(client, "n1"))
+        assert not await describe_staying_tasks(client, "n1")
 
 
 @pytest.mark.parametrize("image", ["web:1", "redis"], ids=["start-first", "stop-first"])
@@ -233,7 +209,7 @@ async def test_a_drain_preview_lists_the_tasks_to_move(image: str) -> None:
         made.report(running(a_task(1)))
         made.lead()
         made.first.relays.scripts[node_id(1)] = [StorageAnswer()]
-        assert not any(await predict_drain_problems(client, "n1"))
+        assert not await describe_staying_tasks(client, "n1")
         reply = await client.update_node("n1", DRY, availability=Availability.DRAIN)
         assert reply.node is not None
         assert reply.node.record.availability is Availability.DRAIN

@@ -11,8 +11,8 @@ from dray.model import GLOBAL_KINDS, SlotKey
 from dray.names import NodeId
 from dray.restic.location import parse_location
 from dray.scheduler.planning.reconcile.data.anonymous_pins import (
-    find_anonymous_database,
     find_pinned,
+    find_unpinned_files,
 )
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
@@ -62,7 +62,8 @@ def find_data_loss(
     for item in sorted(databases.union(_list_anonymous_data(snapshot, nodes, node_id))):
         if (pin := find_pinned(snapshot, *item)) and _has_volume(nodes, node_id, pin):
             continue  # it was judged like a named volume
-        commands = f"{'' if item in databases else drain}`dray volume rm`"
+        stays = item in databases or find_unpinned_files(snapshot, nodes.get(node_id), item[0])
+        commands = f"{'' if stays else drain}`dray volume rm`"
         advice = f"copy it to a named volume, or give it up with {commands}"
         lost.append(_Data(_name_anonymous_volume(*item), advice))
     paths = {pin.slot: pin.path for pin in stored if pin.task_id}
@@ -86,12 +87,12 @@ def find_data_loss(
 def list_drain_warnings(
     snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId
 ) -> Iterator[str]:
-    """Yield the files that a drain leaves behind; a task with pinned data stays with them."""
+    """Yield the files that a drain leaves behind; as a rule, their task stays with them."""
     names = [
         _name_anonymous_volume(slot, path)
         for slot, path in _list_anonymous_data(snapshot, nodes, node_id)
         if not list_member_pins(snapshot, slot)
-        if not find_anonymous_database(snapshot, nodes.get(node_id), slot)
+        if not find_unpinned_files(snapshot, nodes.get(node_id), slot)
     ]
     if names:
         yield (

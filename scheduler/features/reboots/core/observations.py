@@ -12,6 +12,7 @@ from dray.scheduler.features.upgrades.core.facts import ClusterFacts
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.replication.drains import (
+    explain_caches,
     explain_immovable,
     list_drain_targets,
     list_movable_volumes,
@@ -55,7 +56,11 @@ def _map_drain_targets(snapshot: Snapshot) -> dict[NodeId, list[set[NodeId]]]:
     targets: dict[NodeId, list[set[NodeId]]] = {}
     for group in list_groups(snapshot):
         holders = set(list_drain_targets(snapshot, group))
-        if holders and group.running_services and not explain_immovable(group):
+        if (
+            holders
+            and group.running_services
+            and not (explain_immovable(group) or explain_caches(group))
+        ):
             targets.setdefault(group.node_id, []).append(holders)
     return targets
 

@@ -20,7 +20,7 @@ from dray.scheduler.features.risks.core.losses import Baseline, plan_loss
 from dray.scheduler.features.risks.core.prediction import predict_risks
 from dray.scheduler.features.risks.core.rehearsal import Steps
 from dray.scheduler.planning.reconcile import service_display_name
-from dray.scheduler.planning.reconcile.data.anonymous_pins import find_anonymous_database
+from dray.scheduler.planning.reconcile.data.anonymous_pins import find_unpinned_files
 from dray.scheduler.planning.reconcile.data.layer_databases import list_layer_databases
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -114,7 +114,7 @@ def _list_unfinished_moves(
             kind = base.snapshot.services[slot.service_key].spec.mode.kind
             is_ending = kind in JOB_KINDS or kind in GLOBAL_KINDS
             is_moving = slot in movable and slot not in staying and not base.list_pins(slot)
-            is_moving &= not find_anonymous_database(
+            is_moving &= not find_unpinned_files(
                 base.snapshot, base.context.node_observation(node_id), slot
             )
             if is_ending or is_moving or base.is_serving_without(slot, nodes):

@@ -15,7 +15,11 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.core import promotion
 from dray.scheduler.features.volumes.core.operations import Postponed
 from dray.scheduler.planning.reconcile.data.copies import is_copy_unreadable, pin_volume_to_node
-from dray.scheduler.planning.replication.drains import explain_immovable, list_drain_targets
+from dray.scheduler.planning.replication.drains import (
+    explain_caches,
+    explain_immovable,
+    list_drain_targets,
+)
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_tasks
 from dray.scheduler.planning.replication.layers import find_layer_refusal
 from dray.scheduler.planning.replication.nodes import ReplicationView
@@ -61,6 +65,8 @@ def list_destinations(
     if reason := explain_immovable(group):
         raise FailedPrecondition(f"{group.display_name} cannot move: {reason}")
     if not view.is_shutting_down(group.node_id):  # a shutdown interrupts jobs and updates anyway
+        if not requested and (reason := explain_caches(group)):
+            raise FailedPrecondition(f"{group.display_name} waits: {reason}")
         refuse_if_busy(view, group)
     if refusal := find_layer_refusal(view.snapshot, view.observed.nodes, group.keys):
         raise refusal

@@ -58,11 +58,14 @@ from dray.views import TakeoverPhase
 _POSTPONED_CONVERSION: Final = "its service was already running, and has to pause for that"
 
 
+def is_in_use(spec: ServiceSpec, path: str) -> bool:
+    """Return whether a service mounts its anonymous volume at a path, and accepts no loss."""
+    return spec.dray.volume_loss is not VolumeLoss.ACCEPT and not has_other_mount(spec, path)
+
+
 def may_be_data(spec: ServiceSpec, path: str, *, has_database: bool) -> bool:
-    """Return whether a service could miss the files of an anonymous volume at a path."""
-    if spec.dray.volume_loss is VolumeLoss.ACCEPT or has_other_mount(spec, path):
-        return False
-    return has_database or not is_disposable(spec.task.container, path)
+    """Return whether the files of an anonymous volume are worth waiting for a lost node."""
+    return is_in_use(spec, path) and (has_database or not is_disposable(spec.task.container, path))
 
 
 def needs_pin(snapshot: Snapshot, slot: SlotKey, path: str, volume: NodeVolume) -> bool:
@@ -80,18 +83,19 @@ def needs_pin(snapshot: Snapshot, slot: SlotKey, path: str, volume: NodeVolume) 
     return is_data and not has_replicating_peers(snapshot, slot.service_key)
 
 
-def find_anonymous_database(snapshot: Snapshot, node: NodeObservation | None, slot: SlotKey) -> str:
-    """Return the path of a database without a pin that a drain must not leave; empty: none.
+def find_unpinned_files(snapshot: Snapshot, node: NodeObservation | None, slot: SlotKey) -> str:
+    """Return the path of a written volume without a pin that a planned move would leave, or "".
 
-    A member of a cluster starts empty when its node is lost, but not while its data is at hand.
+    A cache or one of several replicas starts empty when its node is lost, but not while its files
+    are at hand.
     """
     record = snapshot.services.get(slot.service_key)
     if node is None or record is None or record.spec.mode.kind is not ServiceModeKind.REPLICATED:
         return ""
     paths = (
         path
-        for owner, path in node.anonymous_databases
-        if owner == slot and may_be_data(record.spec, path, has_database=True)
+        for owner, path in node.anonymous_data
+        if owner == slot and is_in_use(record.spec, path)
     )
     return min((path for path in paths if not find_pinned(snapshot, slot, path)), default="")
 

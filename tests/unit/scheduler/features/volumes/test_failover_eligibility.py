@@ -11,11 +11,13 @@ from dray.cluster.replication import (
     PoolSnapshot,
     WriteLease,
 )
+from dray.errors import FailedPrecondition
 from dray.model import Availability, Mount, MountKind, NodeCondition, SlotKey
 from dray.scheduler.features.volumes.core.health import (
     ImageCheck,
     describe_volumes,
 )
+from dray.scheduler.features.volumes.core.intents import choose_destination
 from dray.scheduler.features.volumes.core.leases import (
     choose_witnesses,
     measure_stopped_s,
@@ -225,6 +227,17 @@ def test_files_in_an_anonymous_volume_block_moves_and_failover() -> None:
     assert not is_failover_due(view, group_of(view))
     assert "/data/pg" in problem_of(view)
     assert "/data/pg" in take_over(view, None, n2=5.0)
+
+
+def test_a_written_cache_holds_up_a_drain_but_no_failover() -> None:
+    """A user who names the new node goes on without it."""
+    caches = frozenset({(SlotKey("shop", "db", 1), "/app/cache")})
+    view = store_remains(with_node(protected(), N1, anonymous_data=caches))
+    assert describe(view).is_failover_armed
+    assert not list_movable_volumes(view.snapshot, N1)
+    with pytest.raises(FailedPrecondition, match=r"/app/cache.*dray volume move"):
+        choose_destination(view, group_of(view), None)
+    assert choose_destination(view, group_of(view), N2) == N2
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from dray.errors import FailedPrecondition
-from dray.model import AttemptReport, AttemptState, Mount, MountKind
+from dray.model import AttemptReport, AttemptState, Mount, MountKind, VolumeLoss
 from dray.scheduler.features.cluster.core.node_data import find_data_loss, list_drain_warnings
 from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core.intents import choose_destination
@@ -67,9 +67,10 @@ def with_directory(*, read_only=False, export=""):
     return with_pin(protected(spec), "/srv/db", export=export)
 
 
-def with_anonymous_data(task_node):
+def with_anonymous_data(task_node, **options):
     """Return a cluster in which n3 has files of db in an anonymous volume."""
-    view = cluster(service(sources=()), tasks={task_node: [TASK]})
+    spec = service(sources=())
+    view = cluster(replace(spec, dray=replace(spec.dray, **options)), tasks={task_node: [TASK]})
     return with_node(view, N3, anonymous_data=frozenset({(TASK.slot, "/data")}))
 
 
@@ -106,8 +107,8 @@ def test_node_removal_predicts_the_loss_of_data_without_another_copy(view, node,
 
 @pytest.mark.parametrize(("task_node", "count"), [(3, 1), (2, 0)])
 def test_a_drain_warns_of_the_anonymous_data_that_it_leaves_behind(task_node, count):
-    """Not of a volume that its task has left earlier."""
-    view = with_anonymous_data(task_node)
+    """Not of a volume that its task has left earlier. Without `accept`, the task would stay."""
+    view = with_anonymous_data(task_node, volume_loss=VolumeLoss.ACCEPT)
     assert len(list(list_drain_warnings(view.snapshot, view.observed.nodes, N3))) == count
 
 

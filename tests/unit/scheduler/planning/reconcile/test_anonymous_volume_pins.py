@@ -8,7 +8,7 @@ import pytest
 
 from dray.cluster.node_messages import LayerDatabase, NodeVolume
 from dray.errors import FailedPrecondition
-from dray.model import Availability, NodeCondition, ServiceKey, VolumeSpec
+from dray.model import Availability, NodeCondition, ServiceKey, Taint, TaintEffect, VolumeSpec
 from dray.scheduler.features.cluster.core.node_data import find_data_loss
 from dray.scheduler.features.volumes.core.backups.volumes import (
     find_policy_volume,
@@ -193,6 +193,28 @@ def test_only_data_holds_a_task(service, node, is_pinned):
     cluster = Cluster(service)
     cluster.plan(node)
     assert cluster.plan(UNHEARD) == ([] if is_pinned else [None])
+
+
+@pytest.mark.parametrize("is_drained", [True, False], ids=["drain", "taint"])
+@pytest.mark.parametrize(
+    ("service", "node", "stays"),
+    [
+        ("image: wordpress", EMPTY, False),
+        ("image: wordpress", report("/app/tmp"), True),
+        ("image: redis", report("/data"), True),
+        ("image: wordpress, deploy: {replicas: 2}", WITH_FILES, True),
+        ("image: redis, x-dray: {volume_loss: accept}", report("/data"), False),
+    ],
+)
+def test_any_written_volume_holds_up_a_planned_move(service, node, stays, is_drained):
+    """Although its replica would fail over without it."""
+    cluster = Cluster(service)
+    first = replace(a_node(1), availability=Availability.DRAIN)
+    if not is_drained:
+        first = replace(a_node(1), taints=(Taint("old", "", TaintEffect.NO_EXECUTE),))
+    cluster.change(nodes={N1: first, N2: a_node(2)})
+    assert cluster.plan(node) == ([] if stays else [None])
+    assert ("anonymous volume at" in cluster.notes) == stays
 
 
 def test_accepting_the_loss_releases_a_task_that_waits():
