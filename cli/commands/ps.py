@@ -86,6 +86,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "restarted; completed = exited successfully; stopping; unknown = its node "
         "is not connected to the leader, or Docker does not respond there; crash-loop = its "
         "container exited early 3 times in a row and is restarted (in JSON: is_crash_looping); "
+        "stopped = `docker stop` or `docker kill` has ended it (in JSON: failed); "
         "replaced = an earlier task of the replica, with -a."
     )
 

@@ -246,7 +246,6 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         no_compare=args.no_compare,
         quiet_build=args.quiet_build,
         all_notices=args.notes,
-        uses_compose_names=has_compose_meaning(args),
     )
     environment = dict(context.settings.environment)
     with Connection(context) as connection:

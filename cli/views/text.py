@@ -34,6 +34,9 @@ def task_state_label(task: Task) -> str:
     """Return the state of a task in one word, for people."""
     if task.is_replaced and task.state.name == "STOPPING":
         return "replaced"
+    is_stopped = task.observed is not None and task.observed.is_stopped_by_user
+    if is_stopped and task.state.name == "FAILED" and not task.is_replaced:
+        return "stopped"
     return CRASH_LOOP_LABEL if task.is_crash_looping else enum_name(task.state)
 
 

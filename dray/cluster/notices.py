@@ -162,12 +162,6 @@ class NoticeKind(enum.Enum):
         "{names} mention com.docker.compose.* labels, which dray does not set; use dray.project, "
         "dray.service and dray.slot",
     )
-    UNUSED_CONTAINER_NAME = _Style(
-        Importance.ADVICE,
-        "for `docker exec`, no container is named {names}: a container_name is only a DNS name "
-        "until you deploy the project once with `dray compose up`",
-        "note",
-    )
     SHARED_NAME = _Style(
         Importance.ADVICE, "the replicas of each of {names} share its container_name as a DNS name"
     )

@@ -20,7 +20,6 @@ from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
 from dray.compose.stored_secrets import lacks_values, list_other_refusals, use_stored_secrets
 from dray.compose.variables import is_enabled
-from dray.deploy.container_names import list_unused_names
 from dray.deploy.container_notes import list_container_notices
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_graph import link_builds, order_builds_by_dependency, read_dockerfile
@@ -140,9 +139,7 @@ class Deployment:
         self._declared_builds = link_builds(loaded.builds, environment, read_dockerfile)
         self.loaded = loaded = dataclasses.replace(loaded, builds=self._declared_builds)
         self.directory = request.project_directory or os.path.dirname(request.files[0])
-        self._source = dataclasses.replace(
-            build_source(request, files), has_compose_names=options.uses_compose_names
-        )
+        self._source = build_source(request, files)
         self._selected_services = frozenset(
             service.name for service in _select_services(options, loaded).project.services
         )
@@ -224,10 +221,6 @@ class Deployment:
             )
         )
         self.notices.add(list_open_databases(self._deployed, self.loaded.project))
-        project, is_requested = self.loaded.project, self._options.uses_compose_names
-        self.notices.add(
-            await list_unused_names(client, project, old_source, is_requested=is_requested)
-        )
         self._recreated.update(item.service for item in self._rebuilds)
         self._source_change = describe_source_change(name, old_source, self._source)
         self._is_from_elsewhere = bool(self._source_change) and await asyncio.to_thread(

@@ -44,7 +44,6 @@ class DeployOptions:
     places: Mapping[str, str] = field(default_factory=dict)
     no_compare: bool = False
     no_start: bool = False
-    uses_compose_names: bool = False  # the project's containers get them, also after a later `up`
 
     def __post_init__(self) -> None:
         """Refuse options that contradict each other."""

@@ -37,9 +37,11 @@ class SlotStateCount:
         count: The number of slots.
         crash_looping: How many of these slots are in a crash loop.
         restarts: Restarts of their tasks, in all.
+        stopped: How many of these slots a user has stopped with Docker.
     """
 
     state: SlotState
     count: int = 0
     crash_looping: int = 0
     restarts: int = 0
+    stopped: int = 0

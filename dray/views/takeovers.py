@@ -155,7 +155,7 @@ class Takeover:
         completed_jobs: The jobs that have completed under Compose, and do not run again.
         directories: The paths that have become volumes in place.
         hostnames: The host names that slots keep from Compose's containers, by "SERVICE.SLOT".
-        has_compose_names: The project's containers get Compose's names.
+        has_compose_names: Only for a leader of 904913595: the project has Compose's names.
         has_plugin: On its node, `docker compose` runs `dray compose` for the project.
         directory: The project's directory under Compose; empty: unknown.
     """

@@ -42,7 +42,8 @@ def enum_name(value: enum.Enum | None) -> str:
 
 def format_slot_counts(slots: Sequence[SlotStateCount]) -> str:
     """Return slots by state, "2 running, 1 crash-loop"; empty without any."""
-    counts = [(slot.count - slot.crash_looping, enum_name(slot.state)) for slot in slots]
+    counts = [(s.count - s.crash_looping - s.stopped, enum_name(s.state)) for s in slots]
+    counts.append((sum(slot.stopped for slot in slots), "stopped"))
     counts.append((sum(slot.crash_looping for slot in slots), CRASH_LOOP_LABEL))
     return ", ".join(f"{count} {state}" for count, state in counts if count)
 
@@ -52,7 +53,8 @@ def format_replica_counts(slots: Sequence[SlotStateCount], desired: int) -> str:
 
     A job that has no running replica counts its completed ones: "1 of 1 completed".
     """
-    counts = {enum_name(slot.state): slot.count - slot.crash_looping for slot in slots}
+    counts = {enum_name(s.state): s.count - s.crash_looping - s.stopped for s in slots}
+    counts["stopped"] = sum(slot.stopped for slot in slots)
     counts["in a crash loop"] = sum(slot.crash_looping for slot in slots)
     if not desired:
         return format_slot_counts(slots) or "no containers"

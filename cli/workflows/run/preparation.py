@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import has_compose_meaning, select_files
+from dray.cli.base.arguments import select_files
 from dray.cli.base.context import Context
 from dray.cli.base.targets import parse_target
 from dray.errors import InvalidCompose, NotFound, UsageError
@@ -105,7 +105,6 @@ def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
         build=args.build,
         pull=pull,
         quiet_build=args.quiet_build or args.quiet,
-        uses_compose_names=has_compose_meaning(args),
     )
     try:
         environment = dict(context.settings.environment)

@@ -985,6 +985,7 @@ class SlotStateCount(_message.Message):
     COUNT_FIELD_NUMBER: _builtins.int
     CRASH_LOOPING_FIELD_NUMBER: _builtins.int
     RESTARTS_FIELD_NUMBER: _builtins.int
+    STOPPED_FIELD_NUMBER: _builtins.int
     state: Global___SlotState.ValueType
     """The state."""
     count: _builtins.int
@@ -993,6 +994,8 @@ class SlotStateCount(_message.Message):
     """How many of these slots are in a crash loop."""
     restarts: _builtins.int
     """Restarts of their tasks, in all."""
+    stopped: _builtins.int
+    """How many of these slots a user has stopped with Docker."""
     def __init__(
         self,
         *,
@@ -1000,10 +1003,11 @@ class SlotStateCount(_message.Message):
         count: _builtins.int = ...,
         crash_looping: _builtins.int = ...,
         restarts: _builtins.int = ...,
+        stopped: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "crash_looping", b"crash_looping", "restarts", b"restarts", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "crash_looping", b"crash_looping", "restarts", b"restarts", "state", b"state", "stopped", b"stopped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3729,7 +3729,9 @@ class ProjectSource(_message.Message):
     only new ones. Empty: unknown.
     """
     has_compose_names: _builtins.bool
-    """The project's containers get Compose's names. Once stored, it stays."""
+    """Only for nodes of 904913595, which give Compose's names to no other project. Once stored, it
+    stays.
+    """
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Compose files in the order of merging, relative to the project directory; "-" for a pipe."""

@@ -162,7 +162,7 @@ class Takeover(_message.Message):
     closing_reason: _builtins.str
     """Why the takeover can no longer be undone; empty: it can."""
     has_compose_names: _builtins.bool
-    """The project's containers get Compose's names."""
+    """Only for a leader of 904913595: the project has Compose's names."""
     has_plugin: _builtins.bool
     """On its node, `docker compose` runs `dray compose` for the project."""
     directory: _builtins.str

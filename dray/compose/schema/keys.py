@@ -476,8 +476,7 @@ _SERVICE_FIELDS = {
     "configs": replace(_FILE_MOUNTS, item_key="config"),
     "container_name": with_doc_note(
         scalar("text", pattern="[a-zA-Z0-9][a-zA-Z0-9_.-]+"),
-        "a DNS name of the service; after an import or `dray compose up`, "
-        "also the container's name",
+        "the container's name, and a DNS name of the service",
     ),
     "cpu_count": mark_ignored(
         scalar("text", "integer", form="integer", minimum=0, cast="integer"),

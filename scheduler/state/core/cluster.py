@@ -961,13 +961,16 @@ def _count_by_state(slots: Iterable[_SlotSummary]) -> tuple[SlotStateCount, ...]
     counts: Counter[SlotState] = Counter()
     looping: Counter[SlotState] = Counter()
     restarts: Counter[SlotState] = Counter()
+    stopped: Counter[SlotState] = Counter()
     for state, is_crash_looping, report in slots:
         counts[state] += 1
         if report is not None and (report.restarts or report.restarts_total):
             looping[state] += is_crash_looping
             restarts[state] += restart_count(report)
+        if state is SlotState.FAILED and report is not None and not is_crash_looping:
+            stopped[state] += report.is_stopped_by_user
     return tuple(
-        SlotStateCount(state, counts[state], looping[state], restarts[state])
+        SlotStateCount(state, counts[state], looping[state], restarts[state], stopped[state])
         for state in SlotState
         if counts[state]
     )

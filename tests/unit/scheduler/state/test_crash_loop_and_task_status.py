@@ -222,6 +222,15 @@ def test_explain_says_when_a_stable_task_follows_a_crash_loop(runs_s, verdict):
     assert ExplainView(reply).lines()[-1] == verdict
 
 
+def test_a_docker_stop_is_not_shown_as_a_failure() -> None:
+    """The node's reason is what tells the leader."""
+    worker = Worker()
+    worker.apply(ContainerExited(143, is_stopped_by_user=True))
+    assert worker.ps()["STATE"] == "stopped"
+    assert format_slot_counts(worker.state().slot_counts()) == "1 stopped"
+    assert worker.explain()[0] == "shop/web: 0 of 1 running, 1 stopped"
+
+
 def test_planned_exits_and_reboots_are_no_crashes() -> None:
     """A worker may exit with 0 every few minutes."""
     recycled, rebooted = Worker(), Worker()
