@@ -26,6 +26,7 @@ from benchmarks.soak.history import (
 from benchmarks.soak.plan import FAULT_KINDS, NODE_KINDS, PROJECT_KINDS
 from benchmarks.soak.timeline import (
     ABSENCES,
+    JOURNAL,
     OUTAGES,
     PROXY,
     RECOVERY_S,
@@ -48,6 +49,7 @@ GRANT_SURVIVES_S: Final = 6.0
 DRAIN_S: Final = 13.0
 # A hung engine that resumes runs a queued start, and the stop that was queued behind it, at once.
 QUEUED_STOP_S: Final = 1.0
+UNDO_START_S: Final = 3.0  # for a node to kill a replaced container that Docker has started
 REPAIR_S: Final = 45.0  # to detect a loss, pull the image, start, and pass a health check
 _DAEMON_LOSSES: Final = (Kind.KILL_DRAY, Kind.STARVE_CPU)  # a stalled one is given up after 30 s
 _TIMEOUT: Final = re.compile(r"timed out|timeout|HTTP 50[234]", re.IGNORECASE)  # or a proxy's
@@ -121,12 +123,27 @@ def _sort_by_start(timeline: Timeline, service: str) -> list[Container]:
 
 
 def check_singleton(timeline: Timeline, _: Run) -> Iterator[Violation]:
-    """Neither the singleton nor a store starts while the kernel lists an earlier container."""
-    for service in (SINGLETON, REPLICATED, *STATEFUL):
+    """Neither the singleton nor a writer starts while the kernel lists an earlier container."""
+    for service in (SINGLETON, REPLICATED, JOURNAL, *STATEFUL):
         rule = "singleton-twice" if service == SINGLETON else "two-writers"
         for earlier, later in itertools.combinations(_sort_by_start(timeline, service), 2):
-            if earlier.exited == math.inf or earlier.last_seen > later.start.at:
+            overlaps = earlier.exited == math.inf or earlier.last_seen > later.start.at
+            if overlaps and not any(_is_undone_start(timeline, run) for run in (earlier, later)):
                 yield Violation(rule, later.start.at, f"{later} ran beside {earlier}")
+
+
+def _is_undone_start(timeline: Timeline, run: Container) -> bool:
+    """Return whether the operator started a container again, and it ended at once.
+
+    Nothing can keep Docker from starting a container that exists.
+    """
+    start = run.start
+    return (
+        start.service == JOURNAL
+        and not start.attempt
+        and run.exited - start.at <= UNDO_START_S
+        and bool(timeline.operations([Kind.DISTURB_DEPLOY], start.at, start.at, [start.host]))
+    )
 
 
 def check_failovers(timeline: Timeline, _: Run) -> Iterator[Violation]:

@@ -40,6 +40,7 @@ class Kind(enum.StrEnum):
     SLOW_REGISTRY = "slow_registry"
     CHANGE_ROUTE = "change_route"
     REJECT_ROUTE = "reject_route"
+    DISTURB_DEPLOY = "disturb_deploy"
     DRAIN = "drain"
     RESTART_DAEMON = "restart_daemon"
     REPLACE_MANAGER = "replace_manager"

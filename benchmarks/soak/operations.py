@@ -37,10 +37,12 @@ from benchmarks.soak.history import (
     SetAside,
     to_ranges,
 )
+from benchmarks.soak.journal import disturb_deployment
 from benchmarks.soak.observer import Observer, list_processes
 from benchmarks.soak.plan import Step
 from benchmarks.soak.report_collection import fetch_report
 from benchmarks.soak.timeline import (
+    JOURNAL,
     PROXY,
     REPLICAS,
     REPLICATED,
@@ -435,6 +437,15 @@ class Operator:
         if not renamed.exit_code or volume not in renamed.output:  # it may have been applied
             self._up_flags = ("--remove-orphans",)
             self._up(action)
+
+    def _disturb_deploy(self, action: Action) -> None:
+        """Update the journal while Docker stops and starts its container."""
+        running = {item.host: item.container for item in self._observer.running_containers(JOURNAL)}
+        with self._reserve([host for host in self._cluster.hosts if host.name in running]) as host:
+            action.fields["host"] = host.name
+            action.fields["detail"] = disturb_deployment(
+                self._cluster, host, running[host.name], next(self._numbers), action.rng
+            )
 
     # --- reverts of data ---
 

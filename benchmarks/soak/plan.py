@@ -37,6 +37,7 @@ _KILLS: Final = (Kind.KILL_FENCE, Kind.KILL_DRAY)
 _LANES: Final = {
     "project": ([_EVERYDAY_KINDS, _DATA_KINDS, _DELIVERY_KINDS], (1, 8)),
     "nodes": ([(*NODE_KINDS, Kind.RESTART_DAEMON, Kind.RESTART_DAEMON), _KILLS], (5, 30)),
+    "journal": ([(Kind.DISTURB_DEPLOY,)], (10, 40)),
     "encryption": ([(Kind.CHANGE_ENCRYPTION,)], (5, 60)),
     "faults": ([(*_HOST_FAULTS, Kind.BLIP, Kind.BLIP), _SHORTAGES], (15, 60)),
     "more faults": ([_HOST_FAULTS], (90, 240)),

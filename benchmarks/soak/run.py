@@ -19,6 +19,7 @@ from benchmarks.soak.clients import CLIENTS, DOMAIN
 from benchmarks.soak.cluster import Cluster, create_cluster
 from benchmarks.soak.existing_data import create_existing_data
 from benchmarks.soak.history import Failover, Kind, Poll, Recorder, Run
+from benchmarks.soak.journal import running_journal
 from benchmarks.soak.observer import Observer
 from benchmarks.soak.operations import Operator
 from benchmarks.soak.plan import Step, list_reachable, plan_lanes
@@ -76,6 +77,8 @@ def run_seed(
         cluster.require("ingress", "enable", "--image", images.CADDY, "-d")
         create_existing_data(cluster, recorder, seed)
         operator.install()
+        if older is None:  # an older leader starts a second writer
+            stack.enter_context(running_journal(cluster))
         stack.enter_context(_running_clients(cluster, recorder, seed))
         reports = stack.enter_context(contextlib.ExitStack())
         reports.enter_context(_polling_reports(cluster, recorder))

@@ -25,6 +25,7 @@ STATEFUL: Final = ("db", "redis")
 DATABASE_NAMES: Final = ("db", "postgres", "pg")  # all count as "db"
 REPLICATED: Final = "cart"  # a store on a replicated volume
 VOLUME_LOSS_S: Final = 60.0  # its `volume_loss`
+JOURNAL: Final = "journal"  # writes to a share; only the check for two writers judges it
 # The least number of replicas of each long-running service of the shop.
 REPLICAS: Final = {
     "nginx": 2,
@@ -127,12 +128,13 @@ class Timeline:
                 run.exited = min(run.exited, gone.at)
                 run.last_seen = max(run.last_seen, gone.last_seen)
         # A start that a power cut has interrupted is repeated without any exit.
-        self.containers = [
+        self._containers = [
             run
             for runs in self._runs.values()
             for run in runs
             if run is runs[-1] or run.exited < math.inf
         ]
+        self.containers = [run for run in self._containers if run.start.service != JOURNAL]
 
     def _find_run(self, container: str, at: float) -> Container | None:
         runs = reversed(self._runs.get(container, ()))
@@ -152,7 +154,7 @@ class Timeline:
 
     def containers_of(self, service: str) -> list[Container]:
         """Return every container that a service ever had."""
-        return [each for each in self.containers if each.start.service == service]
+        return [each for each in self._containers if each.start.service == service]
 
     def serving(self, service: str, at: float) -> list[Container]:
         """Return the containers of a service that serve at a time."""

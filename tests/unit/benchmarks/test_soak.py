@@ -40,7 +40,7 @@ from benchmarks.soak.history import (
     Write,
 )
 from benchmarks.soak.plan import list_reachable, plan_lanes
-from benchmarks.soak.timeline import Timeline
+from benchmarks.soak.timeline import JOURNAL, Timeline
 from benchmarks.soak.volume_inspection import read_ledger
 from tests.tools.layers import SOAK_ARGUMENTS
 
@@ -802,6 +802,31 @@ def test_each_run_of_a_container_is_judged_by_itself(has_rival):
     timeline = Timeline(records)
     assert [run.exited for run in timeline.containers[:2]] == [20, math.inf]
     assert [found.rule for found in check_singleton(timeline, None)] == ["two-writers"] * has_rival
+
+
+@pytest.mark.parametrize(
+    ("old_runs", "is_violation"),
+    [
+        pytest.param([(10, 19)], False, id="stop-first"),
+        pytest.param([(10, 21)], True, id="start-first"),
+        pytest.param([(10, 19), (20.5, 21)], False, id="docker start, undone at once"),
+        pytest.param([(10, 19), (20.5, 30)], True, id="docker start, not undone"),
+        pytest.param([(10, 15), (15.1, 30)], True, id="docker restart, taken back"),
+    ],
+)
+def test_a_second_writer_of_the_share_is_found(old_runs, is_violation):
+    """Its successor starts on another host at 20 s."""
+    records = [
+        Operation(Kind.DISTURB_DEPLOY, 14, 40, "host1"),
+        Started(20, "new", "host2", JOURNAL, 1, "successor"),
+    ]
+    for start, end in old_runs:
+        records += [
+            Started(start, "old", "host1", JOURNAL, 1, "task"),
+            Exited(end, "old", end - 0.1),
+        ]
+    rules = [found.rule for found in check_singleton(Timeline(records), None)]
+    assert rules == ["two-writers"] * is_violation
 
 
 def test_an_exit_recorded_before_a_later_container_start_is_no_violation():
