@@ -75,6 +75,8 @@ class StopCause(enum.Enum):
     """Its task is stopped, and a user has started it with Docker."""
     DETACHED = 11
     """The client of an attached run went away before the end of its input."""
+    SUPERSEDED = 13
+    """A user has started it with Docker, and its successor may write to the same files."""
 
     @property
     def is_graceful(self) -> bool:
@@ -84,7 +86,7 @@ class StopCause(enum.Enum):
     @property
     def is_immediate(self) -> bool:
         """Whether there is no grace period, because the container could damage data."""
-        return self in (StopCause.FENCED, StopCause.DETACHED)
+        return self in (StopCause.FENCED, StopCause.DETACHED, StopCause.SUPERSEDED)
 
 
 REASON_BY_CAUSE: Final[Mapping[StopCause, str]] = {
@@ -102,6 +104,7 @@ REASON_BY_CAUSE: Final[Mapping[StopCause, str]] = {
     ),
     StopCause.NAMESPACE: "the container whose namespace it shares was restarted or replaced",
     StopCause.KEPT: "its service is stopped",
+    StopCause.SUPERSEDED: "its task has ended",
     StopCause.DETACHED: "its client went away before the end of the input",
 }
 

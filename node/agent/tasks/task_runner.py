@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from typing import Final, Protocol
 
 from dray.clock import Clock
@@ -212,7 +213,7 @@ class TaskRunner:
         The leader takes that task for stopped, but `docker start` or `docker restart` may have
         started its container again.
         """
-        if not (has_data(work.spec_entry.template.container) or list_pinned_volumes(work)):
+        if not _writes_lasting_files(work):
             return False
         states = self._tasks.states.values()
         for other in [s for s in states if s.slot == work.task.slot and s.is_finished]:
@@ -242,6 +243,8 @@ class TaskRunner:
         is_listed = context.is_assigned(task_id) or task_id in self._tasks.orphan_ids
         is_kept, is_started = context.is_kept(task_id), False
         try:
+            if work.task.stop if is_listed else not is_kept:
+                await self._kill_if_started_again(work, state)
             if is_listed:
                 await self._wait_or_follow_start(work, state)
                 return False
@@ -265,6 +268,16 @@ class TaskRunner:
         self._tasks.remove(task_id)
         return True
 
+    async def _kill_if_started_again(self, work: AttemptSpec, state: TaskState) -> None:
+        """Undo a `docker start` or `docker restart` of a writer that was reported as stopped.
+
+        Its successor may be on another node, which cannot see this container.
+        """
+        is_writer = state.container_id and _writes_lasting_files(work)
+        if is_writer and await self._steps.is_running(work, state):
+            ended = replace(state, started_unix_s=0.0)  # it has no endpoint to withdraw
+            await self._steps.stop(work, ended, decide_stop(StopCause.SUPERSEDED))
+
     async def _wait_or_follow_start(self, work: AttemptSpec, state: TaskState) -> None:
         """Begin an attempt if a user has started an ended task's container; otherwise wait."""
         may_start = state.is_wanted and follows_engine_commands(work)
@@ -284,3 +297,8 @@ class TaskRunner:
             return
         finally:
             self._interrupt_scope = None
+
+
+def _writes_lasting_files(work: AttemptSpec) -> bool:
+    """Return whether a task writes to files that its successor gets too."""
+    return has_data(work.spec_entry.template.container) or bool(list_pinned_volumes(work))

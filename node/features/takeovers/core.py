@@ -1,4 +1,4 @@
-"""Decides which of Compose's containers must not run beside an imported project. Pure."""
+"""Decides which of Compose's containers must not run beside a project's tasks. Pure."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dray.model import AttemptState, TaskSpecEntry, has_data
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import TaskState
@@ -25,34 +26,49 @@ _SYSTEM_DIRECTORIES: Final = ("/dev/", "/etc/", "/proc/", "/run/", "/sys/", "/va
 
 @dataclass(frozen=True, slots=True)
 class GuardedProject:
-    """A project that was imported on this node, from `directory`."""
+    """A project with services that Compose must not run too.
 
-    directory: str
+    Attributes:
+        directory: From where it was imported on this node; None: it was not.
+    """
+
+    directory: str | None
     services: frozenset[str]
-    volumes: frozenset[str]
+    volumes: frozenset[str] = frozenset()
 
 
 def list_guarded_projects(
     assigned: AssignedTasks | None, states: Mapping[TaskId, TaskState]
 ) -> dict[str, GuardedProject]:
-    """Return the imported projects that have a task here which runs, or is about to."""
+    """Return the projects that write here, and the imported ones that run here or are about to."""
     if assigned is None:
         return {}
-    active = {
-        task.slot.project
-        for task in assigned.tasks.values()
-        if (state := states.get(task.task_id)) and not state.is_finished
-    }
-    return {
-        parts.project: GuardedProject(
-            parts.import_directory,
-            frozenset(parts.import_services),
-            frozenset(volume.name for volume in parts.volumes),
-        )
-        for parts in map(assigned.get_project_parts, active)
-        # On another node, a Compose project of that name is an unrelated one.
-        if parts.import_node_id == assigned.assignment.node_id
-    }
+    writers: dict[str, set[str]] = {}
+    for task in assigned.tasks.values():
+        if (state := states.get(task.task_id)) and not state.is_finished:
+            services = writers.setdefault(task.slot.project, set())
+            if state.state is AttemptState.RUNNING and _is_trusted_writer(
+                assigned.get_spec_entry(task)
+            ):
+                services.add(task.slot.service)
+    guarded = {}
+    for name, services in writers.items():
+        parts = assigned.get_project_parts(name)
+        # On another node, a Compose project of that name is an unrelated one, but for its files.
+        if parts.import_node_id == assigned.assignment.node_id:
+            guarded[name] = GuardedProject(
+                parts.import_directory,
+                frozenset((*parts.import_services, *services)),
+                frozenset(volume.name for volume in parts.volumes),
+            )
+        elif services:
+            guarded[name] = GuardedProject(None, frozenset(services))
+    return guarded
+
+
+def _is_trusted_writer(entry: TaskSpecEntry) -> bool:
+    """Return whether a service writes to files, and is trusted to displace a host's container."""
+    return has_data(entry.template.container) and not entry.is_job and entry.confinement is None
 
 
 def select_suspects(

@@ -13,6 +13,7 @@ from dray.daemon.failures import log_failure
 from dray.errors import DrayError, FailedPrecondition
 from dray.machine.compose_plugin import ComposePlugin, ImportedProject
 from dray.node.daemon.node import Feature, Node
+from dray.node.features.takeovers.core import list_guarded_projects
 from dray.node.session.relays import Relay
 from dray.views import ComposeAction, ComposeCommand, ComposeReport, PluginReport
 
@@ -35,7 +36,7 @@ def declare_takeovers(node: Node) -> Feature:
 
 
 async def _guard(node: Node) -> None:
-    await _wait_for_import(node)
+    await _wait_for_guarded_project(node)
     from dray.node.features.takeovers.guard import ComposeGuard
     from dray.node.runtime.docker.compose import ComposeEngine
 
@@ -43,14 +44,11 @@ async def _guard(node: Node) -> None:
         await ComposeGuard(node, engine).run()
 
 
-async def _wait_for_import(node: Node) -> None:
-    """Wait until the node has imported a project; most never do, and need none of the code."""
+async def _wait_for_guarded_project(node: Node) -> None:
+    """Wait until the node has a project to guard; one without data needs none of the code."""
     agent, version = node.agent, -1
-    while True:
+    while not list_guarded_projects(agent.assigned, agent.tasks.states):
         version = await agent.tasks.changed.wait(version)
-        projects = agent.assigned.projects.values() if agent.assigned else ()
-        if any(parts.import_node_id == node.identity.node_id for parts in projects):
-            return
 
 
 async def _change_plugin(change: Callable[[], None]) -> None:

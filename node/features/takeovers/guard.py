@@ -1,9 +1,10 @@
-"""Kills the containers of an imported project that Compose starts again beside its tasks."""
+"""Kills the containers that Compose starts beside the tasks of the same service."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Mapping
 from typing import Final
 
 from dray.cluster.node_messages import ContainerConflict
@@ -11,6 +12,7 @@ from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.node.daemon.node import Node
 from dray.node.features.takeovers.core import (
+    GuardedProject,
     list_guarded_projects,
     select_second_containers,
     select_suspects,
@@ -28,11 +30,12 @@ _REPORTED_MAX: Final = 50
 
 
 class ComposeGuard:
-    """The last defence against a second server on a project's files."""
+    """The last defence against a second writer of a project's files."""
 
     def __init__(self, node: Node, engine: ComposeEngine) -> None:
         self._node, self._engine = node, engine
         self._check_needed = ChangeSignal()
+        self._since_unix_s = node.clock.unix_s()
         self._killed_at_s: dict[ContainerConflict, float] = {}
 
     async def run(self) -> None:
@@ -59,17 +62,22 @@ class ComposeGuard:
                     entries = await self._engine.list_containers()
         # Read after the list: a return to Compose starts containers once the tasks have ended.
         guarded = list_guarded_projects(node.agent.assigned, node.agent.tasks.states)
-        await asyncio.gather(*map(self._kill, select_second_containers(entries, guarded)))
+        seconds = select_second_containers(entries, guarded)
+        await asyncio.gather(*(self._kill(entry, guarded) for entry in seconds))
         oldest_s = node.clock.monotonic_s() - REPORTED_FOR_S
         recent = [item for item in self._killed_at_s.items() if item[1] > oldest_s]
         self._killed_at_s = dict(recent[-_REPORTED_MAX:])
         node.host.faults.replace_conflicts("imports", self._killed_at_s)
 
-    async def _kill(self, entry: EngineJson) -> None:
+    async def _kill(self, entry: EngineJson, guarded: Mapping[str, GuardedProject]) -> None:
         """Kill, because an orderly shutdown would write a checkpoint over the task's files."""
         node, labels, name = self._node, entry["Labels"], entry["Names"][0].lstrip("/")
         project, service = labels[LABEL_COMPOSE_PROJECT], labels.get(LABEL_SERVICE, "")
         with log_failure(node.log, "second container not stopped", DrayError):
+            if guarded[project].directory is None:
+                setup = await node.runtime.read_setup(entry["Id"])
+                if setup is None or setup.started_unix_s < self._since_unix_s:
+                    return  # it may be the one that users rely on; `DataInspector` reports it
             await self._engine.kill(entry["Id"])
             node.log.warning("second container stopped", project=project, container=name)
             conflict = ContainerConflict(project, service, name, is_killed=True)

@@ -70,6 +70,7 @@ class DataInspector:
         self._starting: dict[asyncio.Event, Sequence[DatabaseUse]] = {}
         self._sharing: tuple[list[str], frozenset[ServerProcess] | Unknown] | None = None
         self._shared_uses: list[DatabaseUse] = []
+        self._beside_compose: list[tuple[ContainerSetup, ContainerSetup]] = []
         self._volume_directories: dict[tuple[str, float], str] = {}
         self.database_volumes: set[tuple[str, float]] = set()
 
@@ -217,6 +218,8 @@ class DataInspector:
     ) -> tuple[SecondServer, ...]:
         """Return those of some running tasks beside which another server has started.
 
+        That is a database server, or Compose's container of the same service.
+
         Files are read only when the containers that share a mount, or the servers, have changed.
         """
         containers = await self._runtime.list_mounts() if task_ids else ()
@@ -224,9 +227,15 @@ class DataInspector:
         ids = [c.container_id for c in containers if any(counts[p] > 1 for p in c.writable_paths)]
         seen = await self._paths.call(read_server_processes, self._proc) if ids else _NO_SERVERS
         if (ids, seen) != self._sharing:
+            setups = await self._read_setups(ids)
+            self._beside_compose = [
+                (setup, other)
+                for setup in setups
+                if setup.task_id and (other := await self._find_compose_predecessor(setup))
+            ]
             uses = [
                 await self._mark_served(use, seen)
-                for setup in await self._read_setups(ids)
+                for setup in setups
                 for use in await self._list_databases(setup)
             ]
             # A container that cannot be read keeps its last result, and is read again next time.
@@ -235,7 +244,7 @@ class DataInspector:
             known = (use for use in (*kept, *uses) if not use.unread)
             self._shared_uses = list({(u.setup.name, u.directory): u for u in known}.values())
             self._sharing = None if unread else (ids, seen)
-        return tuple(
+        servers = tuple(
             SecondServer(
                 use.setup.project,
                 use.setup.service,
@@ -243,7 +252,18 @@ class DataInspector:
             )
             for use in self._shared_uses
             if use.setup.task_id in task_ids and (rival := find_rival(use, self._shared_uses))
-        )[:_SECOND_SERVERS_MAX]
+        )
+        reported = {(server.project, server.service) for server in servers}
+        servers += tuple(
+            SecondServer(
+                setup.project,
+                setup.service,
+                describe_predecessor(other, is_tenant=setup.task_id in tenant_ids),
+            )
+            for setup, other in self._beside_compose
+            if setup.task_id in task_ids and (setup.project, setup.service) not in reported
+        )
+        return servers[:_SECOND_SERVERS_MAX]
 
     async def find_database_volumes(self, volumes: Collection[tuple[str, float]]) -> None:
         """Update `database_volumes` from all volumes, each with the time of its creation.

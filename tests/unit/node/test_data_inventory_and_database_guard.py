@@ -19,6 +19,7 @@ from tests.unit.node.database_containers import (
     DATA,
     NEIGHBORS,
     RIVALS,
+    UPLOADS,
     Engine,
     build_engine,
     label_task,
@@ -66,11 +67,12 @@ async def test_of_two_simultaneous_starts_on_the_same_database_files_one_waits(e
     assert (first, "dray stop" in second) == ("", True)
 
 
-async def test_a_second_database_server_on_a_tasks_files_is_reported(engine):
+@pytest.mark.parametrize("program", [{}, UPLOADS], ids=["a database", "another program"])
+async def test_composes_container_on_a_tasks_files_is_reported(engine, program):
     """The report ends with that container."""
     inspector = engine.build_inspector()
-    engine.add("own", labels=label_task(task="own"))
-    engine.add("shop-db-1", labels=COMPOSED)
+    engine.add("own", labels=label_task(task="own"), **program)
+    engine.add("shop-db-1", labels=COMPOSED, **program)
     [second] = await inspector.list_second_servers({"own"}, ())
     assert (second.service, "docker stop shop-db-1" in second.message) == ("db", True)
     del engine.setups["shop-db-1"]

@@ -71,19 +71,40 @@ async def test_a_container_that_starts_while_its_task_is_dropped_is_removed(rig,
         await rig.gone()
 
 
-async def test_a_successor_with_data_waits_for_a_container_that_was_started_again(rig, tmp_path):
-    """The leader has been told that the old task has stopped."""
+async def test_a_stopped_writer_that_is_started_again_is_killed(rig, tmp_path):
+    """The leader has been told that it has stopped, so its successor may run on another node."""
+    entries = (keeping(mounts=(Mount(MountKind.BIND, str(tmp_path), "/data"),)),)
+    async with rig.daemon():
+        container = rig.engine.containers[await run_first(rig, *entries)]
+        await rig.assign(a_task(stop=True), entries=entries)
+        await rig.reached(AttemptState.STOPPED)
+        rig.engine.start(container)
+        await wait_for_engine(rig, lambda: not container.is_running)
+        assert container.exit_code == 137
+
+
+async def test_a_successor_with_data_waits_for_a_container_that_was_started_again(
+    rig, tmp_path, monkeypatch
+):
+    """Until the engine has killed it."""
     entries = (keeping(mounts=(Mount(MountKind.BIND, str(tmp_path), "/data"),)),)
     number = 2**127  # a container's name has only the beginning of its task's id
     stopped, successor = a_task(stop=True), replace(a_task(number), slot=TASK.slot)
+    may_stop, stop = asyncio.Event(), FakeRuntime.stop
+
+    async def stop_late(*arguments, **options):
+        await may_stop.wait()
+        await stop(*arguments, **options)
+
     async with rig.daemon():
         container = rig.engine.containers[await run_first(rig, *entries)]
         await rig.assign(stopped, entries=entries)
         await rig.reached(AttemptState.STOPPED)
+        monkeypatch.setattr(FakeRuntime, "stop", stop_late)
         rig.engine.start(container)
         await rig.assign(stopped, successor, entries=entries)
         assert (await rig.reason(number)).reason == "waits for its previous container to stop"
-        await rig.assign(successor, entries=entries)
+        may_stop.set()
         await rig.reached(RUNNING, number)
         assert not container.is_running
 

@@ -10,7 +10,15 @@ import pytest
 
 from dray.cluster.node_messages import ContainerConflict
 from dray.errors import Unavailable
-from dray.model import Assignment, AttemptState, Confinement, ProjectParts, VolumeSpec
+from dray.model import (
+    Assignment,
+    AttemptState,
+    Confinement,
+    Mount,
+    MountKind,
+    ProjectParts,
+    VolumeSpec,
+)
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import format_attempt_container_name
 from dray.node.agent.core.task import TaskState
@@ -45,6 +53,7 @@ class Server:
             import_services=("db", "web"),
         )
         self.clock, self.agent, self.tasks, self.log, self.now_s = self, self, self, Mock(), 0.0
+        self.runtime, self.started_unix_s = self, 0.0
         self.host = SimpleNamespace(faults=FaultRegistry(self, self.log))
         self.states, self.containers, self.assignments, self.error = {}, {}, {}, None
         self.namer, self.guard = ContainerNamer(self, self), guard.ComposeGuard(self, self)
@@ -87,6 +96,12 @@ class Server:
     def monotonic_s(self):
         """Return the time."""
         return self.now_s
+
+    unix_s = monotonic_s
+
+    async def read_setup(self, _):
+        """Say when Compose's container has started."""
+        return SimpleNamespace(started_unix_s=self.started_unix_s)
 
     async def list_containers(self, _=""):
         """List all containers."""
@@ -235,3 +250,25 @@ async def test_compose_may_run_without_a_task_and_where_nothing_was_imported(sta
     server.add("old", "old", REGULAR, DATA)
     await server.guard.check()
     assert server.containers["old"]["State"] == "running"
+
+
+@pytest.mark.parametrize(
+    ("state", "mount", "started_unix_s", "is_killed"),
+    [
+        pytest.param(AttemptState.RUNNING, DATA, 1.0, True, id="second"),
+        pytest.param(AttemptState.STARTING, DATA, 1.0, False, id="the task waits for it"),
+        pytest.param(AttemptState.RUNNING, DATA | {"Name": "other"}, 1.0, False, id="other files"),
+        pytest.param(AttemptState.RUNNING, DATA, -1.0, False, id="from before the daemon"),
+    ],
+)
+async def test_a_second_writer_is_killed_without_an_import(state, mount, started_unix_s, is_killed):
+    """Whatever its program."""
+    server = Server()
+    server.parts, server.started_unix_s = ProjectParts("shop"), started_unix_s
+    template = server.entry.template
+    container = replace(template.container, mounts=(Mount(MountKind.VOLUME, "data", "/data"),))
+    server.entry = replace(server.entry, template=replace(template, container=container))
+    server.set_task(1, state)
+    server.add("old", "old", REGULAR, mount, command="app")
+    await server.guard.check()
+    assert server.containers["old"]["State"] == ("exited" if is_killed else "running")
