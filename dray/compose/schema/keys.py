@@ -194,7 +194,9 @@ _UPDATE_CONFIG = record(
         "monitor": _DURATION,
         "max_failure_ratio": scalar("number", "text", form="float", cast="float"),
         "order": with_doc_note(
-            _UPDATE_ORDER, "`start-first` with a port in `mode: host` is `stop-first`"
+            _UPDATE_ORDER,
+            "`start-first` is `stop-first` with a port in `mode: host`, or if a replica has "
+            "writable files to itself",
         ),
     }
 )

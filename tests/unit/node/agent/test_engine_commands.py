@@ -80,7 +80,7 @@ async def test_a_stopped_writer_that_is_started_again_is_killed(rig, tmp_path):
         await rig.reached(AttemptState.STOPPED)
         rig.engine.start(container)
         await wait_for_engine(rig, lambda: not container.is_running)
-        assert container.exit_code == 137
+        assert (await rig.reached(AttemptState.STOPPED)).attempt == 1
 
 
 async def test_a_successor_with_data_waits_for_a_container_that_was_started_again(
