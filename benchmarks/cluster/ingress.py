@@ -70,6 +70,7 @@ services:
     hostname: "{{{{.Task.ID}}}}"
     stop_grace_period: 1s
     x-ports: ["follow.test:80/http"]
+    x-dray: {{on_restart: replace}}
     deploy: {{update_config: {{order: start-first, monitor: 0s}}}}
 """
 # Asks each proxy every 20 ms, and prints when a container first answered through it.

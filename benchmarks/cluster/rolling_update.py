@@ -39,6 +39,7 @@ services:
   web:
     image: {WEB.reference}
     stop_grace_period: 5s
+    x-dray: {{on_restart: replace}}
     healthcheck:
       {{test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1/"], interval: 3s}}
     deploy:

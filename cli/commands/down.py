@@ -15,7 +15,7 @@ from dray.cli.workflows.compose.deployed_comparison import (
     includes_orphans,
     list_spared,
     load_local_project,
-    warn_about_unselected,
+    note_unselected,
 )
 from dray.cli.workflows.services.remove import remove_services_and_wait, wait_for_local_removal
 from dray.cli.workflows.services.selection import fetch_services, select_services
@@ -53,7 +53,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--remove-orphans",
         action="store_true",
-        help="with -v, also remove the volumes that no service of the file uses",
+        help="also remove the services, and with -v the volumes, that the file does not have",
     )
     parser.add_argument(
         "--rmi",
@@ -114,16 +114,13 @@ async def _remove_project_or_services(
                 write = Write(if_revision=await _store_selected_volumes(client, local))
             names = [name for name in names if name in deployed]
             specs = [service.record.spec for service in deployed.values()]
-            if (
-                not names
-                and has_compose_meaning(args)
-                and (kept := list_spared(args, local, specs))
-            ):
+            if not names and (kept := list_spared(args, local, specs)):
+                note_unselected(context, project, kept)
                 if not (names := sorted(deployed.keys() - {spec.name for spec in kept})):
                     context.warn("nothing to remove")
                     return ExitCode.CONVERGED
             elif not names:
-                flags = _check_unselected(args, context, local, specs)
+                flags = _list_missing_flags(args, local)
                 selection = _build_selection(local) if args.volumes and flags else None
         elif has_compose_meaning(args) and not await _is_deployed(client, project):
             return await _check_leftovers(client, args, context, project)
@@ -168,19 +165,13 @@ async def _is_deployed(client: Client, project: str) -> bool:
     return True
 
 
-def _check_unselected(
-    args: argparse.Namespace,
-    context: Context,
-    local: Loaded,
-    deployed: list[ServiceSpec],
-) -> str:
-    """Name what `docker compose` would keep, and return the flags that would select everything."""
+def _list_missing_flags(args: argparse.Namespace, local: Loaded) -> str:
+    """Return the flags that would select everything."""
     flags = []
     if local.declared_services - {service.name for service in local.project.services}:
         flags.append("--profile '*'")
     if not includes_orphans(args, local):
         flags.append("--remove-orphans")
-    warn_about_unselected(context, "down", list_spared(args, local, deployed))
     return " ".join(flags)
 
 
@@ -287,16 +278,9 @@ async def _remove_services_and_wait(
     write: Write,
 ) -> ExitCode:
     """Remove some services of a project, and wait until their tasks have ended."""
-    if args.volumes and (args.detach or not has_compose_meaning(args)):
-        raise UsageError(
-            "-v removes the volumes of a whole project, not of single services",
-            hint=(
-                "leave out -v; the volumes stay, and the services find them again when they "
-                "come back"
-            ),
-        )
     volumes = await _find_own_volumes(client, project, services) if args.volumes else ()
-    timeout_s = None if args.detach else args.timeout
+    # Docker removes a volume only after its containers, so -v waits despite --detach.
+    timeout_s = None if args.detach and not volumes else args.timeout
     status = await remove_services_and_wait(
         client, context, project, services, write, timeout_s=timeout_s
     )

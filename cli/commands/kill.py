@@ -33,6 +33,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--remove-orphans", action="store_true", help="include services that are not in the file"
     )
+    parser.add_argument(
+        "-y", "--yes", action="store_true", help="do not ask before a container's database is lost"
+    )
     add_timeout_flag(parser, "how long to wait for the containers to stop")
 
 

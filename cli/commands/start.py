@@ -10,7 +10,6 @@ from dray.cli.base.arguments import (
     WAIT_TIMEOUT_S_MAX,
     add_format_flag,
     add_wait_flags,
-    has_compose_meaning,
     parse_duration_s,
 )
 from dray.cli.base.context import Context
@@ -18,9 +17,7 @@ from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_service_arguments, parse_services
 from dray.cli.workflows.compose.deployed_comparison import (
     drop_unselected,
-    list_unselected,
     load_if_different,
-    warn_about_unselected,
 )
 from dray.cli.workflows.services.selection import (
     fetch_services,
@@ -87,12 +84,9 @@ async def _start_services(
         replicas |= list_stopped_replicas(dependencies.values())
         exited = [name for name, item in (services | dependencies).items() if _has_exited(item)]
         started = [*replicas, *exited]
-        if has_compose_meaning(args):
-            _check_dependencies(deployed, started)
+        _check_dependencies(deployed, started)
         for name in dict.fromkeys((*names, *find_dependencies(deployed, started))):
             _warn_if_not_startable(context, deployed[name], is_named=name in names)
-        specs = (deployed[name].record.spec for name in started)
-        warn_about_unselected(context, "start", list_unselected(local, specs))
         status = ExitCode.CONVERGED
         view = await _write_starts(client, context, project, replicas, exited)
         if view.changes:
@@ -188,7 +182,7 @@ def _warn_if_not_startable(context: Context, service: Service, *, is_named: bool
         verb = "run" if spec.dray.schedule else "restart"
         context.warn(f"{spec.name} is not changed: it is a job; `dray {verb} {target}` starts it")
     elif _count_exited(service):
-        hint = f"`dray restart --in-place {target}` restarts all"
+        hint = f"`dray restart {target}` restarts all"
         context.warn(f"{spec.name} is not changed: only some replicas have exited; {hint}")
     elif is_named and spec.mode.kind in GLOBAL_KINDS:
         context.warn(f"{spec.name} is not changed: it runs on every node")
@@ -205,8 +199,6 @@ async def _write_starts(
         scaled = await client.scale_services(project, replicas)
         view = ChangesView(project, scaled.revision, scaled.services)
     if exited:
-        restarted = await client.restart_services(
-            project, exited, skip_dependents=True, in_place=True
-        )
+        restarted = await client.restart_services(project, exited, skip_dependents=True)
         view = ChangesView(project, restarted.revision, (*view.changes, *restarted.services))
     return view

@@ -16,6 +16,9 @@ EXAMPLES = {"dray stop shop/worker": "stop one service"}
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     add_service_arguments(parser)
+    parser.add_argument(
+        "-y", "--yes", action="store_true", help="do not ask before a container's database is lost"
+    )
     add_stop_flags(parser)
     add_format_flag(parser)
 

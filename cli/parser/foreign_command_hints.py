@@ -43,7 +43,7 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "service rm": "`dray down SERVICE`",
     "service rollback": "`dray revert SERVICE`",
     "service scale": "`dray scale SERVICE=REPLICAS`",
-    "service update": "change the Compose file, then `dray up`; `dray restart` replaces tasks",
+    "service update": "change the Compose file, then `dray up`; --force-recreate renews tasks",
     "stack": (
         "`dray up`, `dray ls`, `dray ps` and `dray down` work on projects, as Docker does on stacks"
     ),

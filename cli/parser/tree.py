@@ -21,7 +21,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "scale": "set the number of replicas of services",
         "stop": "stop services without removing them",
         "start": "start stopped services again",
-        "restart": "replace all containers of services with new ones",
+        "restart": "restart the containers of services in turn",
         "kill": "kill the containers of services, or send them a signal",
         "rm": "remove stopped services",
         "sync": "deploy a project from a git branch on every push",

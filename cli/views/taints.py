@@ -80,6 +80,5 @@ def describe_update_risk(node: str, slots: Sequence[SlotKey]) -> str:
     services = ", ".join(dict.fromkeys(f"{slot.project}/{slot.service}" for slot in slots))
     return (
         f"warning: without x-dray.tolerations, {services} cannot start on {node} again. If a "
-        f"task is global, or bound to {node} by a volume or constraint, its next update or "
-        "`dray restart` waits"
+        f"task is global, or bound to {node} by a volume or constraint, its next update waits"
     )

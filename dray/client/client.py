@@ -386,7 +386,7 @@ class Client(
             resolves_directories: Bind mounts are paths of the nodes, so one may replace the volume
                 of a local directory of the same name. `source` implies it.
             skip_comparison: Do not compare the new revisions' requests with the old ones'.
-            updates_users: With `is_partial`: also update the services that mount its contents.
+            updates_users: With `is_partial`: also restart the services that mount its contents.
             stopped_replicas: For services without replicas, the number that a start gives them.
             reruns_exited: Run the project's services again that have exited, as `up` does.
             spares_migrations: Refuse to replace a running job that a service waits for.
@@ -581,13 +581,13 @@ class Client(
         write: Write = DEFAULT_WRITE,
         *,
         skip_dependents: bool = False,
-        in_place: bool = False,
+        in_place: bool = True,
     ) -> views.RestartServicesResponse:
-        """Replace the tasks of the named services, or of all, without changing their spec.
+        """Restart the containers of the named services, or of all, in turn; stopped ones start.
 
         Args:
             skip_dependents: Leave out the services that depend on them with `restart: true`.
-            in_place: Stop all their containers and start them again, with their files.
+            in_place: No effect: every restart keeps the containers.
         """
         request = cluster_pb2.RestartServicesRequest(
             project=project, services=services, skip_dependents=skip_dependents, in_place=in_place

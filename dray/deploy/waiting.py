@@ -126,7 +126,7 @@ def describe_failure(
             text = f"{service} has failed and is not restarted"
             return (
                 text,
-                {**retry, f"dray restart --in-place {service}": "starts it again unchanged"},
+                {**retry, f"dray restart {service}": "starts it again unchanged"},
             )
         case WaitOutcome.CRASH_LOOP:
             text = f"{service} is in a crash loop; the cluster keeps restarting it"

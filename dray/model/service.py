@@ -273,7 +273,7 @@ class TaskTemplate:
         container_name: A name of its own (`container_name`), which also resolves; empty: none.
         expose: Ports named by `expose`, as the file says them.
         links: Further names of other services.
-        force: A counter that `dray restart` raises: same spec, new tasks.
+        force: A counter that `--force-recreate` raises: same spec, new tasks.
     """
 
     container: ContainerSpec

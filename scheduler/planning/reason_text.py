@@ -23,6 +23,7 @@ _TEMPLATE_BY_AWAITED: Final = {
     ),
     Awaited.OTHER_REPLICAS: "the other replicas of {} to be healthy",
     Awaited.COMPLETION: "{} to complete",
+    Awaited.RESTART: "the restart of {} to finish",
     Awaited.UPDATE: "the update of {} to finish",
     Awaited.FAILED_UPDATE: "{}, whose update has failed",
 }
@@ -64,6 +65,8 @@ def _describe_budget_wait(reason: reasons.BudgetWait) -> str:
         case reasons.ReplicasDown(service, slots):
             names = ", ".join(slot_name(service, number) for number in slots)
             return f"{names} must serve first{_BUDGET_HINT}"
+        case reasons.RestartPending(service, slot):
+            return f"the next replica restarts once {slot_name(service, slot)} serves again"
         case reasons.PrimaryUnknown(set_name):
             return f"set {set_name}: checking which member is the primary"
         case reasons.PrimaryGoesLast(set_name):
@@ -126,7 +129,8 @@ def _describe_node_reason(reason: reasons.NodeReason) -> str:
         case reasons.DrainOverBudget(count):
             return f"{count} of its tasks wait before leaving drained nodes (unavailable_max)"
         case reasons.KeptContainerWaits(node):
-            return f"waits for {node}, which has its container; `dray restart` starts a new one"
+            hint = "`dray up --force-recreate` starts a new one"
+            return f"waits for {node}, which has its container; {hint}"
         case reasons.ReplacementStarting(service, slot, node):
             return (
                 f"{slot_name(service, slot)} replaces a lost task, and leaves {node} once it "
@@ -252,7 +256,7 @@ def _describe_unmovable_database(
         case reasons.LayerDatabaseStays(path):
             return (
                 f"a move would delete the database at {path}, which is in its container; "
-                "`dray status` shows how to keep it, and `dray restart` gives it up"
+                "`dray status` shows how to keep it, and `dray up --force-recreate` gives it up"
             )
         case reasons.LayerUnknown(node, problem):
             text = f"waiting for {node} to confirm that the container to stop holds no database"

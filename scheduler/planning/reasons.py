@@ -22,6 +22,7 @@ class Awaited(enum.Enum):
     HEALTH_WITHOUT_CHECK = enum.auto()
     OTHER_REPLICAS = enum.auto()
     COMPLETION = enum.auto()
+    RESTART = enum.auto()
     UPDATE = enum.auto()
     FAILED_UPDATE = enum.auto()
 
@@ -51,6 +52,14 @@ class ReplicasDown:
 
     service: str
     slots: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RestartPending:
+    """A replica has its turn in a restart, and does not serve yet."""
+
+    service: str
+    slot: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +121,7 @@ class MembersDown:
 
 BudgetWait: TypeAlias = (
     ReplicasDown
+    | RestartPending
     | VisitorsLeaving
     | PrimaryUnknown
     | PrimaryGoesLast

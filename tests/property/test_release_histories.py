@@ -49,7 +49,7 @@ NODES = (1, 2, 3)
 MOUNTED = {"web": ("shared", "own", "key", "pw"), "worker": ("shared", "pw")}
 STEP_WEIGHTS = {
     **dict.fromkeys(("up", "failing_up", "up_service", "revert"), 3),
-    **dict.fromkeys(("restart", "restart_in_place", "crash", "failover", "pull", "publish"), 2),
+    **dict.fromkeys(("restart", "crash", "failover", "pull", "publish"), 2),
     **dict.fromkeys(("set_secret", "down", "undo_edits", "stop_and_start"), 1),
 }
 STEPS = 20
@@ -293,13 +293,8 @@ class Site:
             self.next_digests[name] = self.expected[name].digest
 
     async def do_restart(self, name):
-        """Replace a service's containers."""
-        await self.client.restart_services("shop", [name])
-        self.follow_deployed_pin(name)
-
-    async def do_restart_in_place(self, name):
         """Stop and start a service's containers."""
-        await self.client.restart_services("shop", [name], in_place=True)
+        await self.client.restart_services("shop", [name])
         self.follow_deployed_pin(name)
 
     async def do_stop_and_start(self, name):

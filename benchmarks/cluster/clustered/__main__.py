@@ -134,7 +134,7 @@ def has_failed(name: str, row: dict[str, Any]) -> bool:
         or not (row["whole"] and row["spread"])
         or (row["lost"] and name != "sentinel")
         or (row["step"] in PLANNED and row["stopped_max"] > 1)
-        or (row["step"] in ("update", "restart") and row["kept"])
+        or (row["step"] == "update" and row["kept"])
         or ((name, row["step"]) == ("example", "update") and not row.get("primary_last"))
     )
 

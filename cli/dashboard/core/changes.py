@@ -220,11 +220,12 @@ def restart_confirmation(change: RestartServices, services: Mapping[str, Service
             continue
         count, at_once = service.desired, service.record.spec.update.parallelism
         how = f"{at_once} at a time" if 0 < at_once < count else "all at once"
-        lines.append(f"{name}: {pluralize(count, 'task')}, replaced {how}")
+        verb = "restarted" if service.record.spec.keeps_containers else "replaced"
+        lines.append(f"{name}: {pluralize(count, 'task')}, {verb} {how}")
     if len(names) > ACTIONS_SHOWN_MAX:
         lines.append(f"and {len(names) - ACTIONS_SHOWN_MAX} more")
     title = f"Restart {names[0] if len(names) == 1 else pluralize(len(names), 'service')}"
-    return Confirmation(change, title, tuple(lines), f"{title}: its new tasks are starting")
+    return Confirmation(change, title, tuple(lines), f"{title}: its tasks restart")
 
 
 def revert_confirmation(

@@ -253,7 +253,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
         Command(
             "restart",
             "R",
-            "replace the tasks of services by new ones",
+            "restart the containers of services in turn",
             cluster_changes.restart_selected_services,
             _SERVICE_PAGES | {PageKind.PROJECTS},
             "restart",

@@ -1,8 +1,7 @@
 """Compares a deployed project with its Compose file, for `down`, `stop`, `start` and `restart`.
 
-These commands need no file, and act on the whole deployed project. `docker compose` leaves out the
-services that the file and its active profiles do not have, so those are named, and `dray compose`
-leaves them out too.
+As in `docker compose`, they leave out the services that the file and its active profiles do not
+have. Where only a name selects the project, they act on all of it.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.arguments import has_compose_meaning
 from dray.cli.base.targets import get_declared_services
 from dray.errors import DrayError, FailedPrecondition
 
@@ -94,8 +92,8 @@ def list_unselected(local: Loaded | None, deployed: Iterable[ServiceSpec]) -> li
 def drop_unselected(
     args: argparse.Namespace, local: Loaded | None, services: Mapping[str, Service]
 ) -> dict[str, Service]:
-    """Return the services, but for `dray compose` only those that it would select by itself."""
-    if not (local and has_compose_meaning(args)) or args.services or includes_orphans(args, local):
+    """Return the services, but without names only those that the file selects."""
+    if not local or args.services or includes_orphans(args, local):
         return dict(services)
     specs = [service.record.spec for service in services.values()]
     dropped = {spec.name for spec in list_unselected(local, specs)}
@@ -121,12 +119,12 @@ def list_spared(
     return unselected
 
 
-def warn_about_unselected(context: Context, verb: str, unselected: Iterable[ServiceSpec]) -> None:
-    """Name the services that `docker compose` would have left alone."""
+def note_unselected(context: Context, project: str, unselected: Iterable[ServiceSpec]) -> None:
+    """Name the services that a command leaves as they are, since the file does not select them."""
     from dray.views.text import join_truncated
 
     if names := sorted(spec.name for spec in unselected):
         context.warn(
-            f"warning: unlike in docker compose, {verb} includes orphans and services of inactive "
-            f"profiles: {join_truncated(names, NAMES_SHOWN_MAX)}; name services to limit it"
+            "note: orphans and services of inactive profiles stay as they are: "
+            f"{join_truncated(names, NAMES_SHOWN_MAX)}; `-p {project}` without -f includes them"
         )

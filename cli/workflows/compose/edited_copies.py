@@ -8,7 +8,7 @@ import contextlib
 import os
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.targets import find_compose_file
 from dray.client import Write
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from dray.model import ServiceSpec
     from dray.views import ApplyProjectResponse
 
+_CHANGED_KINDS: Final = (ChangeKind.UPDATED, ChangeKind.REPLACED)
+
 
 @dataclass(frozen=True, slots=True)
 class EditedCopies:
@@ -35,11 +37,13 @@ class EditedCopies:
         contents: A project that has only the configs and secrets of the files that were compared.
         names: The base names of the edited ones.
         users: All services that mount those.
+        replaced: The users that would get new containers with them, as after a failed update.
     """
 
     contents: ProjectSpec
     names: tuple[str, ...] = ()
     users: frozenset[str] = frozenset()
+    replaced: frozenset[str] = frozenset()
 
 
 async def find_edited_copies(
@@ -57,11 +61,12 @@ async def find_edited_copies(
     if not names:
         return EditedCopies(contents)
     preview = await _apply(client, contents, Write(dry_run=True))
-    changed = [service for service in preview.services if service.kind is ChangeKind.REPLACED]
+    changed = [service for service in preview.services if service.kind in _CHANGED_KINDS]
     paths = {change.path for service in changed for change in service.changes}
     edited = (name for key, name in names.items() if any(key in path for path in paths))
     users = frozenset(service.service for service in changed)
-    return EditedCopies(contents, tuple(sorted(edited)), users)
+    replaced = frozenset(item.service for item in changed if item.kind is ChangeKind.REPLACED)
+    return EditedCopies(contents, tuple(sorted(edited)), users, replaced)
 
 
 async def warn_of_edited_copies(
@@ -85,13 +90,19 @@ async def warn_of_edited_copies(
 
 
 async def send_edits_of_server(
-    client: Client, edited: EditedCopies, restarted: Collection[str], write: Write
+    client: Client, edited: EditedCopies, restarted: Collection[ServiceSpec], write: Write
 ) -> ApplyProjectResponse | None:
-    """Replace the containers that have the edited files; None: nothing was sent.
+    """Restart the services that have the edited files, with them; None: nothing was sent.
 
-    Only a server's files are sent, and only if that replaces no container besides `restarted`.
+    Only a server's files are sent, and only if that restarts no service besides `restarted`, and
+    replaces no container that a restart keeps.
     """
-    if not (edited.names and edited.users.issubset(restarted)):
+    allowed = {
+        spec.name
+        for spec in restarted
+        if not (spec.keeps_containers and spec.name in edited.replaced)
+    }
+    if not (edited.names and edited.users <= allowed):
         return None
     from dray.deploy.local_files import fetch_cluster_facts
 

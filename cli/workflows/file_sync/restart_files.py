@@ -1,6 +1,6 @@
 """Turns the files of `sync+restart` rules into configs and secrets of their services.
 
-`dray restart` creates a new container, which would lack files copied into the old one.
+Their restart creates a new container, which would lack files copied into the old one.
 """
 
 from __future__ import annotations

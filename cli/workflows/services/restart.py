@@ -5,20 +5,17 @@ from __future__ import annotations
 import argparse
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import has_compose_meaning
 from dray.errors import DrayError
 from dray.model import ProjectSpec, ServiceSpec
-from dray.views import ChangeKind
 lazy from dray.deploy.images.previous_images import keep_images
 lazy from dray.deploy.images.rebuilt_tags import find_rebuilds
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
     from dray.client import Client, Write
-    from dray.views import Service, ServiceChange
+    from dray.views import ApplyProjectResponse, Service, ServiceChange
 
 
 async def write_restart(
@@ -31,44 +28,51 @@ async def write_restart(
     write: Write,
 ) -> tuple[dict[str, ServiceChange], int]:
     """Restart the named services, or all; return the changes, and the project's revision."""
-    restart = partial(
-        client.restart_services, project, skip_dependents=args.no_deps, in_place=args.in_place
-    )
     specs = [
         service.record.spec
         for name, service in deployed.items()
         if (name in names or not names) and service.record.spec.dray.run is None
     ]
-    # An edit replaces the containers, so --in-place sends none, and need not wait for the check.
-    # Scripts for Compose restart a service in order to apply an edit.
-    sends_edits = has_compose_meaning(args) or not args.in_place
-    has_copies = any(spec.task.container.configs or spec.task.container.secrets for spec in specs)
-    if not args.in_place:
-        write = await _keep_running_images(client, context, project, specs, write)
-    reply = None if sends_edits and has_copies else await restart(names, write)
+    if replaced := [spec for spec in specs if not spec.keeps_containers]:
+        write = await _keep_running_images(client, context, project, replaced, write)
     changes: dict[str, ServiceChange] = {}
-    if has_copies:
-        from dray.cli.workflows.compose import edited_copies
-
-        try:
-            edited = await edited_copies.find_edited_copies(client, context, args, project, specs)
-        except DrayError as error:
-            context.warn(f"warning: edited files are not sent: {error.message}")
-        else:
-            replaced = [spec.name for spec in specs] if sends_edits else ()
-            if args.in_place and replaced and edited.names:
-                write = await _keep_running_images(client, context, project, specs, write)
-            sent = await edited_copies.send_edits_of_server(client, edited, replaced, write)
-            for name in edited.names if sent is None else ():
-                context.warn(
-                    f"warning: containers keep their copy of {name}; `dray up` sends yours"
-                )
-            if sent is not None:
-                changes = {c.service: c for c in sent.services if c.kind is ChangeKind.REPLACED}
-                if not (names := [name for name in replaced if name not in changes]):
-                    return changes, sent.revision
-    reply = reply or await restart(names, write)
+    skip_dependents = args.no_deps
+    if any(spec.task.container.configs or spec.task.container.secrets for spec in specs) and (
+        sent := await _send_edits(client, context, args, project, specs, write)
+    ):
+        # That has restarted the services with those files, but started none that is stopped.
+        changes = {c.service: c for c in sent.services if c.revision != c.old_revision}
+        whole = await client.restart_services(
+            project, names, replace(write, dry_run=True), skip_dependents=skip_dependents
+        )
+        done = {name for name in changes if not deployed[name].record.stopped_replicas}
+        names, skip_dependents = [c.service for c in whole.services if c.service not in done], True
+        if not names:
+            return changes, sent.revision
+    reply = await client.restart_services(project, names, write, skip_dependents=skip_dependents)
     return changes | {change.service: change for change in reply.services}, reply.revision
+
+
+async def _send_edits(
+    client: Client,
+    context: Context,
+    args: argparse.Namespace,
+    project: str,
+    specs: Sequence[ServiceSpec],
+    write: Write,
+) -> ApplyProjectResponse | None:
+    """Send the edited files that Compose's restart would show, or name them; None: none is sent."""
+    from dray.cli.workflows.compose.edited_copies import find_edited_copies, send_edits_of_server
+
+    try:
+        edited = await find_edited_copies(client, context, args, project, specs)
+    except DrayError as error:
+        context.warn(f"warning: edited files are not sent: {error.message}")
+        return None
+    sent = await send_edits_of_server(client, edited, specs, write)
+    for name in edited.names if sent is None else ():
+        context.warn(f"warning: containers keep their copy of {name}; `dray up` sends yours")
+    return sent
 
 
 async def _keep_running_images(

@@ -69,28 +69,17 @@ def list_pre_start_steps(specs: Iterable[ServiceSpec]) -> set[str]:
     return {pre_start_name(s.name, n + 1) for s in specs for n in range(len(s.depends_on))}
 
 
-def are_containers_kept(services: Iterable[Service]) -> bool:
-    """Return whether all services but jobs start again in the containers that they had."""
-    from dray.model import JOB_KINDS
-
-    specs = (service.record.spec for service in services)
-    return all(spec.keeps_containers or spec.mode.kind in JOB_KINDS for spec in specs)
-
-
-def note_discarded_files(
-    context: Context, specs: Iterable[ServiceSpec], *, is_replacement: bool = False
-) -> None:
+def note_discarded_files(context: Context, specs: Iterable[ServiceSpec]) -> None:
     """Say so if containers that can have files of their own do not start again."""
     from dray.model import JOB_KINDS
 
-    writable = [
-        spec
+    if names := ", ".join(
+        spec.name
         for spec in specs
-        if not (spec.is_stopped or spec.task.container.security.read_only)
+        if not (spec.keeps_containers or spec.is_stopped or spec.task.container.security.read_only)
         and spec.mode.kind not in JOB_KINDS
-    ]
-    text = "note: new containers have only the files in their mounts"
-    if is_replacement and any(spec.keeps_containers for spec in writable):
-        context.warn(f"{text}; `dray restart --in-place` keeps the containers")
-    elif names := [spec.name for spec in writable if not spec.keeps_containers]:
-        context.warn(f"{text}, and x-dray.on_restart is replace for {', '.join(names)}")
+    ):
+        context.warn(
+            "note: new containers have only the files in their mounts, "
+            f"and x-dray.on_restart is replace for {names}"
+        )

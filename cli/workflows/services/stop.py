@@ -7,14 +7,13 @@ import contextlib
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import has_compose_meaning, read_stop_grace_s
+from dray.cli.base.arguments import read_stop_grace_s
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.compose.deployed_comparison import (
     drop_unselected,
-    list_unselected,
     load_if_different,
-    warn_about_unselected,
+    note_unselected,
 )
 from dray.cli.workflows.services.selection import (
     fetch_services,
@@ -61,18 +60,16 @@ async def stop_services(
         if is_command:
             local = await load_if_different(args, context, project, deployed, others)
         services = select_services(project, deployed, others, local) if others or not names else {}
-        stoppable, is_partial = _select_stoppable(
-            context, project, drop_unselected(args, local, services)
-        )
-        if is_command and (replicas := dict.fromkeys(stoppable, 0)):
-            dry_run = client.scale_services(project, replicas, Write(dry_run=True), is_stop=True)
-            await confirm_deleted_databases(context, dry_run)
+        selected = drop_unselected(args, local, services)
+        spared = (item.record.spec for name, item in services.items() if name not in selected)
+        note_unselected(context, project, (spec for spec in spared if not spec.is_stopped))
+        stoppable, is_partial = _select_stoppable(context, project, selected)
+        if is_command:
+            await confirm_deleted_databases(client, args, context, project, stoppable.values())
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)
         hooks = await HookWatch.begin(client, project)
         view = await _scale_to_zero(client, project, stoppable, write)
         running = [spec for spec in stoppable.values() if not spec.is_stopped]
-        if not (names or has_compose_meaning(args)):
-            warn_about_unselected(context, "stop", list_unselected(local, running))
         note_discarded_files(context, running)
         if not names:  # listed only now, when no schedule can start another one
             runs = await _list_scheduled_runs(client, project, stoppable)

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 3.0  # the copy has succeeded already
 _KEPT: Final = (
-    "it survives a crash, a reboot, `dray stop` and `dray restart --in-place`, but not an update, "
-    "a plain `dray restart`, a move to another node or a failover"
+    "it survives a crash, a reboot, `dray stop` and `dray restart`, but not an update, "
+    "a move to another node or a failover"
 )
 _REPLACED: Final = "it is lost at the next restart, since this service then gets a new container"
 

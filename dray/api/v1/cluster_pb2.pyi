@@ -1254,7 +1254,7 @@ class ApplyProjectRequest(_message.Message):
     """The updates that this call begins are not compared with the old revision's requests."""
     updates_users: _builtins.bool
     """With `is_partial` and no services: apply the services that mount its configs and secrets too,
-    as they run now.
+    as they run now. They restart in their containers, unless their last update has failed.
     """
     reruns_exited: _builtins.bool
     """Run the services of `project` again that have exited, as every `up` does. Not scheduled jobs."""
@@ -2946,7 +2946,7 @@ class RestartServicesRequest(_message.Message):
     """python module: dray.views.runs
     Defines API messages for starting and stopping one-off runs.
 
-    Asks for new tasks of the same spec.
+    Asks to restart containers in turn, with their files, and to start stopped services.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -2962,7 +2962,7 @@ class RestartServicesRequest(_message.Message):
     skip_dependents: _builtins.bool
     """Leave out the services that depend on them with `restart: true`."""
     in_place: _builtins.bool
-    """Stop the containers and start them again, rather than replace them."""
+    """No effect. A scheduler of 904913595 replaces the containers unless it is set."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""

@@ -1001,8 +1001,8 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RestartServices(self, request, context):
-        """Replaces all tasks of services of one project by new ones of the same spec, by their update
-        policy.
+        """Restarts the containers of services of one project in turn, by their update policy. Jobs, and
+        services that keep no containers, get new tasks.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

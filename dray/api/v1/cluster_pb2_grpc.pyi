@@ -122,8 +122,8 @@ class ClusterServiceStub:
     replaced.
     """
     RestartServices: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RestartServicesRequest, _cluster_pb2.RestartServicesResponse]
-    """Replaces all tasks of services of one project by new ones of the same spec, by their update
-    policy.
+    """Restarts the containers of services of one project in turn, by their update policy. Jobs, and
+    services that keep no containers, get new tasks.
     """
     SetSecret: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetSecretRequest, _cluster_pb2.SetSecretResponse]
     """Stores the value of a project's secret, and updates the services that use it."""
@@ -436,8 +436,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     replaced.
     """
     RestartServices: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RestartServicesRequest, _cluster_pb2.RestartServicesResponse]  # type: ignore[assignment]
-    """Replaces all tasks of services of one project by new ones of the same spec, by their update
-    policy.
+    """Restarts the containers of services of one project in turn, by their update policy. Jobs, and
+    services that keep no containers, get new tasks.
     """
     SetSecret: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetSecretRequest, _cluster_pb2.SetSecretResponse]  # type: ignore[assignment]
     """Stores the value of a project's secret, and updates the services that use it."""
@@ -951,8 +951,8 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.RestartServicesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RestartServicesResponse, _abc.Awaitable[_cluster_pb2.RestartServicesResponse]]:
-        """Replaces all tasks of services of one project by new ones of the same spec, by their update
-        policy.
+        """Restarts the containers of services of one project in turn, by their update policy. Jobs, and
+        services that keep no containers, get new tasks.
         """
 
     @_abc_1.abstractmethod

@@ -3176,7 +3176,7 @@ class TaskTemplate(_message.Message):
     container_name: _builtins.str
     """A name of its own (`container_name`), which also resolves; empty: none."""
     force: _builtins.int
-    """A counter that `dray restart` raises: same spec, new tasks."""
+    """A counter that `--force-recreate` raises: same spec, new tasks."""
     @_builtins.property
     def container(self) -> Global___ContainerSpec:
         """The container. Refused when absent."""

@@ -125,6 +125,7 @@ class ApplyRequest:
         warnings: About requested values that `spec` no longer has; a sync stores them.
         skip_comparison: Its updates are not compared with the old revisions' requests.
         rotates_secrets: No revision may bring back an earlier value of its secrets.
+        keeps_containers: It changes only contents, which containers get in a restart.
         reruns_exited: Its services that have exited run again, even if they are unchanged.
         spares_migrations: It is refused if it would replace a running migration.
     """
@@ -141,6 +142,7 @@ class ApplyRequest:
     warnings: tuple[str, ...] = ()
     skip_comparison: bool = False
     rotates_secrets: bool = False
+    keeps_containers: bool = False
     reruns_exited: bool = False
     spares_migrations: bool = False
 
@@ -515,6 +517,11 @@ def _edit_applied_services(
         )
     for name in (replaced - forced) & before.keys():
         edits[name] = _keep_serving_tasks(snapshot, before[name], edits[name])
+    for name in (replaced | forced) & before.keys() if wanted.keeps_containers else ():
+        if _can_retry_in_place(snapshot, before[name]):
+            edits[name] = dataclasses.replace(
+                edits[name], kind=ChangeKind.UPDATED, spec=prepared[name], is_in_place=True
+            )
     if wanted.spares_migrations:
         refuse_during_migration(before, edits, call)
     return edits
@@ -773,11 +780,10 @@ def restart_services(
     call: WriteContext,
     *,
     skip_dependents: bool = False,
-    in_place: bool = False,
 ) -> Draft:
-    """Replace all tasks by new ones of the spec that they run; no service named: of all.
+    """Restart the tasks of services in their containers; no service named: of all.
 
-    With `in_place` they stop and start again instead, except those of jobs.
+    Stopped services start. Jobs, and services that keep no containers, get new tasks instead.
     Services that say so (`depends_on: … restart: true`) go with those that they depend on.
 
     Raises:
@@ -795,9 +801,7 @@ def restart_services(
     if not skip_dependents:
         named |= _dependents_to_restart(specs.values(), named)
     edits = {
-        name: _restart_edit(
-            snapshot, record, find_service(snapshot, project, name), in_place=in_place
-        )
+        name: _restart_edit(snapshot, record, find_service(snapshot, project, name))
         for name in named
     }
     edits = name_running_images(snapshot, project, edits, call.running_images)
@@ -807,12 +811,13 @@ def restart_services(
     return project_draft(snapshot, call, record, edits, reply_of)
 
 
-def _restart_edit(
-    snapshot: Snapshot, record: ProjectRecord, newest: ServiceRecord, *, in_place: bool
-) -> ServiceEdit:
+def _restart_edit(snapshot: Snapshot, record: ProjectRecord, newest: ServiceRecord) -> ServiceEdit:
     """Return the edit that restarts a service; after a rollback, not with the failed revision."""
     running, spec = find_running_spec(snapshot, record, newest)
-    if in_place and spec.mode.kind not in JOB_KINDS:
+    if newest.stopped_replicas:
+        spec = spec.scaled(newest.stopped_replicas)
+        check_replica_capacity(snapshot, newest.project, [spec], record.spec.networks)
+    if spec.keeps_containers:
         force = find_revision(snapshot, newest, running).spec.task.force
         edit = ServiceEdit(ChangeKind.UPDATED, with_force_counter(spec, force), is_in_place=True)
     else:

@@ -238,8 +238,11 @@ class _ProjectWrite:
         if files is None:
             files = list_mounted_files(self._snapshot, source) if source else ()
         if files:
-            history = self._stored_histories.get(key, ())
-            named = [with_named_files(self._snapshot, other) for other in history]
+            # Tasks from before a restart get the newer files as they start again.
+            is_continued = old is not None and spec.keeps_tasks_of(old.spec)
+            first = old.restarted_revision if old and is_continued else 0
+            history = () if edit.is_in_place else self._stored_histories.get(key, ())
+            named = [with_named_files(self._snapshot, r) for r in history if r.revision >= first]
             spec = with_distinct_counter(spec, files, named)
         stop = old if old and old.spec.is_stopped and spec.is_stopped else edit
         held = dict(self._write_context.stopped_replicas).get(key.service, 0) * spec.is_stopped

@@ -68,7 +68,7 @@ from dray.scheduler.features.projects.core.client_addresses import (
     list_client_address_warnings,
     list_ipv6_client_notes,
 )
-from dray.scheduler.features.projects.core.secrets import apply_with_users
+from dray.scheduler.features.projects.core.secrets import restart_users
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
 from dray.scheduler.features.projects.core.teardown import tear_down_project
 from dray.scheduler.features.risks.feature import RiskHandlers
@@ -119,7 +119,7 @@ class ProjectWriteHandlers(Handlers):
             raise InvalidRequest("updates_users needs is_partial, and a project without services")
         intent = WriteIntent.from_request(request_id_of(request.write), request)
         return await self.apply_spec(
-            request, spec, intent, apply_with_users if request.updates_users else None
+            request, spec, intent, restart_users if request.updates_users else None
         )
 
     async def apply_spec(
@@ -407,7 +407,7 @@ class ProjectWriteHandlers(Handlers):
 
     @Rpc("RestartServices", Right.DEPLOY)
     async def restart_services(self, request: cluster_pb2.RestartServicesRequest) -> HandlerResult:
-        """Replace all tasks of services by new ones of the same spec, or restart them in place."""
+        """Restart the tasks of services in turn, and start those that are stopped."""
         services = tuple(request.services)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
@@ -417,10 +417,9 @@ class ProjectWriteHandlers(Handlers):
                 services,
                 call,
                 skip_dependents=request.skip_dependents,
-                in_place=request.in_place,
             )
 
-        return await self._writer.commit_or_dry_run(
+        return await self._app.get(InventoryHandlers).commit_with_existing_data(
             request, draft, is_large=self._needs_thread(request.project)
         )
 

@@ -2,7 +2,7 @@
 
 A first start and every update wait, whatever caused the update. They wait until each condition
 holds for the dependency's newest revision, and until no update or job is pending further down the
-chain. A mere restart of a dependency is waited for only until its new tasks serve. A service that
+chain. A mere restart of a dependency is waited for only until its tasks are back. A service that
 still has tasks never waits: not after a crash, a failover or a scale-up.
 
 An optional dependency is waited for until it has failed. The services of a gang are first placed
@@ -130,10 +130,11 @@ def _first_unmet_dependency(
             # A sidecar loses its shared namespace when the owner is replaced, so it must follow at
             # once.
             is_ordered = key.service not in record.spec.task.lenders
-            # A new release may need a new service before it listens.
-            is_ordered &= is_update or not _awaits_ports(context, key, other)
             if deployed is not None and is_ordered and not _is_ordered_by_set(context, record, key):
-                reason = _find_pending_update(context, other, dependency, deployed)
+                reason = _find_pending_restart(context, other, deployed)
+                # A new release may need a new service before it listens.
+                if not reason and (is_update or not _awaits_ports(context, key, other)):
+                    reason = _find_pending_update(context, other, dependency, deployed)
             if not (reason or via or _may_lack_quorum(context, record, key)):
                 reason = _find_unmet_condition(context, key, dependency)
             if not (reason or via or is_update) and deployed is not None:
@@ -221,6 +222,23 @@ def _transitive_dependencies(
             ):
                 seen.add(key.service)
                 queue.append((key.service, other))
+
+
+def _find_pending_restart(
+    context: PlanningContext, other: ServiceRecord, deployed: ServiceRecord
+) -> Awaited | None:
+    """Return a wait if a dependency has tasks yet to restart. It holds up only other restarts."""
+    if not (deployed.is_restart or deployed.restarted_revision == deployed.revision):
+        return None
+    key = ServiceKey(other.project, other.spec.name)
+    nodes = [task.node_id for task in context.list_kept_tasks(key).values() if task.is_restarting]
+    nodes += [
+        task.node_id
+        for task in _service_tasks(context, key)
+        if other.awaits_restart(task.task.service_revision)
+        and context.matches_revision(task, other.revision)
+    ]
+    return None if all(map(context.is_down, nodes)) else Awaited.RESTART
 
 
 def _find_pending_update(

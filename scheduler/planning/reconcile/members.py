@@ -165,7 +165,7 @@ def _describe_move(
     if paths := [pin.volume for pin in pins if pin.volume.startswith("/")]:
         return f"replace the bind mount {paths[0]} with a volume, which can be moved"
     if not pins:
-        return f"dray restart {service}"
+        return f"dray up --force-recreate {member.service}"
     moves = [
         shlex.join(("dray", "volume", "move", volume_display_name(context.snapshot, pin), target))
         for pin in pins

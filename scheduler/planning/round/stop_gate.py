@@ -86,6 +86,7 @@ class StopKind(enum.Enum):
     REPLACEMENT = "voluntary: waits for the budget, a node and the image"
     PREEMPTION = "voluntary: waits for the image"
     VOLUME_MOVE = "voluntary: waits for the budget and the image"
+    RESTART = "voluntary: waits for the budget"
     REQUESTED = "a user has asked for the stop itself"
     REPAIR = "the task does not serve, or another one serves in its place"
     PROTECTION = "the task would write to data that must not change"
@@ -108,12 +109,9 @@ def classify_stop(reason: ActionReason) -> StopKind:
             return StopKind.PREEMPTION
         case ActionReason.MEMBER_VOLUME_MOVED:
             return StopKind.VOLUME_MOVE
-        case (
-            ActionReason.SCALED_DOWN
-            | ActionReason.RESTARTED
-            | ActionReason.SERVICE_REMOVED
-            | ActionReason.NODE_REMOVED
-        ):
+        case ActionReason.RESTARTED:
+            return StopKind.RESTART
+        case ActionReason.SCALED_DOWN | ActionReason.SERVICE_REMOVED | ActionReason.NODE_REMOVED:
             return StopKind.REQUESTED
         case ActionReason.STALE_DATA | ActionReason.VOLUME_HELD:
             return StopKind.PROTECTION
@@ -171,13 +169,10 @@ class StopGate:
     def decide(self, actions: Sequence[Action], evictions: Sequence[Eviction]) -> GateDecision:
         """Return the actions and evictions that pass, and why the others wait."""
         gaps = [move for move in map(_find_gap, actions) if move and not self._is_job(move)]
-        volume_moves = {
-            action.task_id: action.slot
-            for action in actions
-            if isinstance(action, StopTask) and classify_stop(action.reason) is StopKind.VOLUME_MOVE
-        }
+        volume_moves = _select_stops(actions, StopKind.VOLUME_MOVE)
         # Volume moves come first: their operations time out, and an update does not.
         stops = volume_moves | {move.old_task_id: move.slot for move in gaps}
+        stops |= _select_stops(actions, StopKind.RESTART)
         held = {task_id for task_id, slot in stops.items() if not self._claim_budget(slot, task_id)}
         held |= self._hold_for_successors(gaps, held)
         held |= {
@@ -243,7 +238,7 @@ class StopGate:
                 task_id, node_id = gap.old_task_id, gap.old_node_id
             elif isinstance(action, StopTask) and (
                 action.reason is ActionReason.DUPLICATE
-                or classify_stop(action.reason) is StopKind.REPLACEMENT
+                or classify_stop(action.reason) in (StopKind.REPLACEMENT, StopKind.RESTART)
             ):
                 task_id, node_id = action.task_id, action.node_id
             else:
@@ -366,6 +361,14 @@ class StopGate:
             check.text if isinstance(check, ImageProgress) else "",
         )
         return False
+
+
+def _select_stops(actions: Iterable[Action], kind: StopKind) -> dict[TaskId, SlotKey]:
+    return {
+        action.task_id: action.slot
+        for action in actions
+        if isinstance(action, StopTask) and classify_stop(action.reason) is kind
+    }
 
 
 def _find_gap(action: Action) -> MoveTask | None:

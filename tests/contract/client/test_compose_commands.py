@@ -202,7 +202,9 @@ async def test_removing_one_service_keeps_the_rest_of_the_project() -> None:
         assert (status, out) == (0, "shop/web: removed\n")
         assert err in ("", "web: 1 container still stopping\n")
         assert "there is no service shop/web" in (await run_command(made, "down", "shop/web"))[2]
-        assert "volumes of a whole project" in (await run_command(made, "down", "shop/db", "-v"))[2]
+        # No node can be asked for the volumes here, so the service stays.
+        assert "cannot find all volumes" in (await run_command(made, "down", "shop/db", "-v"))[2]
+        assert len((await client.list_services("shop")).services) == 1
 
 
 async def test_a_removal_waits_until_the_leader_has_forgotten_the_ended_tasks() -> None:

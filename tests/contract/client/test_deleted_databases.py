@@ -17,21 +17,12 @@ from tests.contract.client.directory_nodes import two_nodes
 from tests.support.builders import a_slot, a_snapshot, a_task, node_id, task_id
 
 
-@pytest.mark.parametrize(
-    ("verb", "options", "problem"),
-    [
-        ("restart", "", ""),
-        ("restart", "", "too slow"),
-        ("stop", "x-dray: {on_restart: replace}", ""),
-    ],
-)
-async def test_the_user_can_decline_and_a_script_is_warned(
-    tmp_path, monkeypatch, verb, options, problem
-):
+@pytest.mark.parametrize("problem", ["", "too slow"])
+async def test_a_stop_deletes_a_database_only_if_that_is_confirmed(tmp_path, monkeypatch, problem):
     """A dry run of `up` warns only if it replaces the container."""
     async with two_nodes(tmp_path) as (rig, _):
         made, home = rig.made, node_id(1)
-        await up(made, tmp_path, f"{{image: web, {options}}}")
+        await up(made, tmp_path, "{image: web, x-dray: {on_restart: replace}}")
         assignment = a_snapshot([], {1: [a_task(1, a_slot(1, "web"))]}).assignments[home]
         await made.write(Put(assignment_key(home), encode(assignment)))
         databases = () if problem else (LayerDatabase("/srv/app.db", "SQLite", is_file=True),)
@@ -46,6 +37,8 @@ async def test_the_user_can_decline_and_a_script_is_warned(
         for is_terminal in (True, False):
             stdin = SimpleNamespace(isatty=is_terminal.__bool__, readline=lambda: "n")
             monkeypatch.setattr(sys, "stdin", stdin)
-            status, _, messages = await run_command(made, verb, "-d", "shop/web")
+            status, _, messages = await run_command(made, "stop", "-d", "shop/web")
             assert (problem or "shop/web, at /srv/app.db") in messages
-            assert bool(status) == (made.first.mirror.snapshot.services == before) == is_terminal
+            assert (bool(status), made.first.mirror.snapshot.services) == (True, before)
+        assert (await run_command(made, "stop", "-d", "--yes", "shop/web"))[0] == 0
+        assert made.first.mirror.snapshot.services != before

@@ -45,7 +45,7 @@ async def test_a_failed_up_prints_the_cause_the_next_commands_and_plain_output()
         "dray: shop/web has failed and is not restarted",
         f"  Cause:   {CAUSE}",
         "  Next:    dray logs shop/web  # read its output",
-        "  Or:      dray restart --in-place shop/web  # start it again unchanged",
+        "  Or:      dray restart shop/web  # start it again unchanged",
         "  Or:      dray up  # once the cause is fixed",
         "  Last output:",
         "    no such table",

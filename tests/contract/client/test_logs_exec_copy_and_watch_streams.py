@@ -146,11 +146,11 @@ async def test_previous_logs_come_from_the_last_exited_container_on_any_node() -
 
 
 async def test_logs_of_a_revision_include_tasks_kept_from_earlier_revisions() -> None:
-    """Scaling keeps them, a restart does not. Bad filters are refused."""
+    """Scaling keeps them, an update does not. Bad filters are refused."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
         await client.apply_project(project_of(a_service("web", replicas=3)))
-        await client.restart_services("shop", ["web"])
+        await client.apply_project(project_of(a_service("web", replicas=3, image="web:2")))
         for revision, kept in {1: (), 2: (1,), 3: ()}.items():
             await texts(client, LogQuery("shop", ("web",), revision=revision))
             assert relays.opened[-1][1].logs.kept_revisions == kept

@@ -136,7 +136,7 @@ async def test_scale_restart_and_revert_each_create_a_revision(new_store: NewSto
         (scaled,) = (await client.scale_services("shop", {"web": 3})).services
         assert (scaled.kind, scaled.revision) == (ChangeKind.UPDATED, 2)
         (restarted,) = (await client.restart_services("shop")).services
-        assert (restarted.kind, restarted.revision) == (ChangeKind.REPLACED, 3)
+        assert (restarted.kind, restarted.revision) == (ChangeKind.UPDATED, 3)
         await client.apply_project(project_of(a_service("web", replicas=3, image="web:2")))
         diff = await client.diff_revisions("shop", "web")
         assert (diff.from_revision, diff.to_revision) == (3, 4)
@@ -151,7 +151,6 @@ async def test_scale_restart_and_revert_each_create_a_revision(new_store: NewSto
         (newest, *_) = (await client.list_revisions("shop", "web")).revisions
         assert newest.reverted_from == 1
         assert newest.spec.mode.replicas == 1
-        assert newest.spec.task.force == 1, "a restart does not come back"
         with pytest.raises(NotFound, match="no revision 99"):
             await client.revert_service("shop", "web", 99)
         with pytest.raises(RevisionConflict):

@@ -303,6 +303,6 @@ async def test_a_restart_after_a_rollback_keeps_the_revision_that_runs() -> None
         await made.write(Put(rollout_key(a_key()), encode(verdict)))
         (change,) = (await client.restart_services("shop", ["web"])).services
         record = (await client.get_service("shop", "web")).service.record
-    assert (change.kind, record.revision, record.reverted_from) == (ChangeKind.REPLACED, 3, 1)
+    assert (change.kind, record.revision, record.reverted_from) == (ChangeKind.UPDATED, 3, 1)
     assert record.spec.task.container.image.reference == "web:1"
-    assert (record.spec.mode.replicas, record.spec.task.force) == (7, 1)
+    assert (record.spec.mode.replicas, record.spec.task.force) == (7, 0)

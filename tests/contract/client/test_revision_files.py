@@ -123,16 +123,15 @@ async def test_rolled_back_tasks_keep_their_file_after_other_deployments(is_priv
 
 
 @BOTH_KINDS
-@pytest.mark.parametrize("in_place", [False, True])
-async def test_a_restart_after_a_rollback_keeps_the_earlier_file(in_place, is_private):
+async def test_a_restart_after_a_rollback_keeps_the_earlier_file(is_private):
     """The project's last content is the one that has failed."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
         await deploy(made, client, release(b"good", is_private=is_private))
         await fail(made, client, release(b"bad", is_private=is_private))
-        await client.restart_services("shop", ["web"], in_place=in_place)
+        await client.restart_services("shop", ["web"])
         assert await read_files(made) == [b"good"]
-        assert (keeps_tasks(made, 1), keeps_tasks(made, 2)) == (in_place, False)
+        assert (keeps_tasks(made, 1), keeps_tasks(made, 2)) == (True, False)
 
 
 async def test_two_services_on_one_node_get_their_own_contents_of_a_shared_config():

@@ -28,6 +28,7 @@ from dray.model import (
     ProjectParts,
     ProjectSpec,
     ServerDirectory,
+    ServiceKey,
     VolumeSpec,
 )
 from dray.node.features.directories import feature
@@ -609,7 +610,7 @@ async def test_a_servers_edit_does_not_replace_a_copy_that_a_container_has_writt
     [
         ("server", (), True),
         ("server", ("web",), True),
-        ("server", ("--in-place", "web"), False),
+        ("server", ("--in-place", "web"), True),
         ("pc", ("web",), False),
     ],
 )
@@ -638,6 +639,11 @@ async def test_a_restart_sends_a_servers_edit_of_a_copied_file_or_names_it(
             assert (status, "site/web" in output) == (0, True), messages
             assert ("keep their copy of app.ini" in messages) == (text == "second" and not is_sent)
             assert (get_digests() != first) == (text == "second" and is_sent)
+        key, snapshot = ServiceKey("site", "web"), rig.made.first.environment.mirror.snapshot
+        assert snapshot.services[key].awaits_restart(snapshot.services[key].revision - 1)
+        assert (await run_command(rig.made, "scale", "-d", "site/web=2"))[0] == 0
+        snapshot = rig.made.first.environment.mirror.snapshot
+        assert snapshot.services[key].spec.keeps_tasks_of(snapshot.service_revision(key, 1).spec)
         sent = get_digests()
         await up(rig, f"{directory}/site", "./app.ini:/app.ini:ro")
         assert (get_digests() == sent) == is_sent

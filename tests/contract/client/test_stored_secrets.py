@@ -124,7 +124,7 @@ async def test_diff_names_the_secret_that_was_set():
             False,
             False,
         )
-        await client.restart_services("shop", ["web"])
+        await client.apply_compose({"compose.yaml": COMPOSE}, force_replace=True)
         assert await list_paths() == ["x-dray restart"]
         assert await list_paths(1, 3) == ["secrets.password.content", "x-dray restart"]
         assert await list_paths(2, 1) == ["secrets.password.content"]

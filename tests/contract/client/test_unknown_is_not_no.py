@@ -13,6 +13,7 @@ from dray.cli.workflows.services import databases
 from dray.client import Client
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.errors import Unavailable
+from dray.model import RestartAction, ServiceExtensions
 from tests.contract.client.commands import run, run_command
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.support.builders import a_service, a_task, node_id, task_id
@@ -37,36 +38,37 @@ class Terminal(io.StringIO):
         ("no leader", "unknown whether this deletes a database in a container"),
     ],
 )
-async def test_a_restart_asks_also_if_its_preview_fails(monkeypatch, keyboard, preview, warning):
-    """The user says no; a script is only warned, as it is of a known database."""
-    restart = Client.restart_services
+async def test_a_stop_asks_also_if_its_preview_fails(monkeypatch, keyboard, preview, warning):
+    """The user says no; a script is refused, as it is for a known database."""
+    scale = Client.scale_services
 
-    async def restart_with_preview(client, project, names, write, **options):
+    async def scale_with_preview(client, project, names, write, **options):
         if write.dry_run and preview == "hangs":
             await asyncio.Event().wait()
         if write.dry_run and preview == "fails":
             raise Unavailable("it broke")
-        reply = await restart(client, project, names, write, **options)
+        reply = await scale(client, project, names, write, **options)
         if preview == "reworded":
             return replace(reply, header=replace(reply.header, warnings=("other words",)))
         return reply
 
-    monkeypatch.setattr(Client, "restart_services", restart_with_preview)
+    monkeypatch.setattr(Client, "scale_services", scale_with_preview)
     monkeypatch.setattr(databases, "_PREVIEW_TIMEOUT_S", 0.0 if preview == "hangs" else 60.0)
     monkeypatch.setattr("sys.stdin", keyboard("n\n"))
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
-        await client.apply_project(project_of(a_service("web")))
+        replacing = ServiceExtensions(on_restart=RestartAction.REPLACE)
+        await client.apply_project(project_of(replace(a_service("web"), dray=replacing)))
         await made.assign({1: [a_task(1)]})
         made.report(running(a_task(1)))
         layer = TaskLayer(task_id(1), (LayerDatabase("/shop.db", "SQLite"),))
         node = replace(made.observed.nodes[node_id(1)], layers={task_id(1): layer})
         made.observed = replace(made.observed, nodes={node_id(1): node})
         made.lead_nobody() if preview == "no leader" else made.lead()
-        _, _, err = await run_command(made, "restart", "-d", "shop/web")
+        _, _, err = await run_command(made, "stop", "-d", "shop/web")
         assert warning in err
         revision = (await client.get_service("shop", "web")).service.record.revision
-        assert revision == (1 if keyboard is Terminal else 2)
+        assert revision == 1
 
 
 @pytest.mark.parametrize("key", ["env_file: absent.env", "depends_on: [absent]"])

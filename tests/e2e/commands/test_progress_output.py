@@ -42,4 +42,4 @@ def test_a_healthy_command_prints_at_most_three_lines_for_each_service(cluster, 
             assert "`dray " not in "".join(lines)
         assert len((out + err).splitlines()) <= 3 * len(SERVICES), out + err
         assert "deploy.replicas" not in out
-        assert ("stopped first: it writes to a volume" in err) is (command == "restart")
+        assert "stopped first" not in err

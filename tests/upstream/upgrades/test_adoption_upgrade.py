@@ -65,10 +65,9 @@ def test_backups_of_adopted_volumes_start_after_the_upgrade(
         )
         assert before.items() <= list_running(lab).items()
 
-        cluster.up(
-            _SHOP.replace("== host2", "!= none"), *replicated_volume_projects.WAIT
-        )  # allows a replica
-        cluster.dray("restart", "shop/cart", *replicated_volume_projects.WAIT)
+        mobile = _SHOP.replace("== host2", "!= none")  # allows a replica
+        cluster.up(mobile, *replicated_volume_projects.WAIT)
+        cluster.up(mobile, "--force-recreate", "cart", *replicated_volume_projects.WAIT)
         replica = "ls /var/lib/dray/node/pool/mount/snapshots/shop_cart/*/subvolume/data/orders"
         cluster.wait(
             lambda: not first.exec(["sh", "-c", replica], check=False).returncode,

@@ -142,7 +142,7 @@ def check_service_actions(page, cluster):
     page.goto("/service?project=shop&service=db")
     (before,) = cluster.tasks("shop", "db")
     act(page, page.get_by_role("button", name="Restart"))
-    cluster.wait(lambda: cluster.tasks("shop", "db")[0]["task_id"] != before["task_id"], "restart")
+    cluster.wait(lambda: cluster.tasks("shop", "db")[0]["revision"] > before["revision"], "restart")
     page.locator("#history").get_by_role("button", name="Revert").first.click()
     expect(page.locator("dialog[open] h2")).to_contain_text("Revert")
     cluster.dray("scale", "shop/db=0")

@@ -130,14 +130,14 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
             return Cause(
                 "does not listen on its port", text, (fix, logs), may_follow_dependency=True
             )
-        restart = suggest_for_service("restart", key, "replace its containers")
+        restart = suggest_for_service("restart", key, "restart its containers")
         return Cause("is unhealthy", text, (logs, restart), may_follow_dependency=True)
     if report.state is AttemptState.PULLING and report.reason:
         return _blame_image(report.reason, task.image)
     if failure := _find_last_failure(state, task, report):
         is_overdue = state.now_unix_s - report.started_unix_s >= RETRY_PATIENCE_S
         if report.awaits_ports and is_overdue and not task.is_crash_looping:
-            restart = suggest_for_service("restart", key, "replace its containers")
+            restart = suggest_for_service("restart", key, "restart its containers")
             return Cause("does not listen since its restart", text, (logs, restart))
         cause = _blame_attempt(state, key, task, failure)
         limits = state.snapshot.services[key].spec.task.container.limits
@@ -210,7 +210,7 @@ def _blame_attempt(
         return Cause("keeps crashing", text, actions, count)
     if failure is task.observed and not failure.next_attempt_unix_s:
         if not _suggest_new_container(key, failure):
-            command = f"dray restart --in-place {key.project}/{key.service}"
+            command = f"dray restart {key.project}/{key.service}"
             actions += (suggest(command, "start it again unchanged"),)
         return Cause("has failed and is not restarted", text, actions, count)
     effect = "has failed and runs again" if is_ready(task) else "has failed and is restarted"
@@ -223,7 +223,9 @@ def _suggest_new_container(key: ServiceKey, failure: AttemptReport) -> tuple[Nex
     if not (failure.has_run_well and is_short):
         return ()
     return (
-        suggest_for_service("restart", key, "replace it, if it refuses a second start"),
+        suggest(
+            f"dray up --force-recreate {key.service}", "replace it, if it refuses a second start"
+        ),
         NextAction(purpose="for a new container at every start, set x-dray.on_restart: replace"),
     )
 

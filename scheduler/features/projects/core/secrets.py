@@ -38,6 +38,11 @@ def build_secret_change(snapshot: Snapshot, project: str, key: str, content: byt
     return ProjectSpec(project, secrets=(replace(old, external=False, content=content),))
 
 
+def restart_users(snapshot: Snapshot, wanted: projects.ApplyRequest, call: WriteContext) -> Draft:
+    """Like `apply_with_users`, but the services restart in their containers where they can."""
+    return apply_with_users(snapshot, replace(wanted, keeps_containers=True), call)
+
+
 def apply_with_users(
     snapshot: Snapshot, wanted: projects.ApplyRequest, call: WriteContext
 ) -> Draft:

@@ -8,7 +8,14 @@ import pytest
 
 from dray.cluster.revisions import choose_rollback_revision
 from dray.cluster.running_images import RunningImage
-from dray.model import ImagePin, ProjectSpec, RevisionOutcome, ServiceKey
+from dray.model import (
+    ImagePin,
+    ProjectSpec,
+    RestartAction,
+    RevisionOutcome,
+    ServiceExtensions,
+    ServiceKey,
+)
 from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.releases import revert_project
 from dray.scheduler.state.core.lookup import revisions_of
@@ -117,13 +124,14 @@ def test_a_failed_build_does_not_get_the_image_of_a_later_one():
 
 
 @pytest.mark.parametrize(
-    ("in_place", "expected"), [(False, [FIRST_NAME, "app:1"]), (True, ["app:1", "app:1"])]
+    ("action", "expected"),
+    [(RestartAction.REPLACE, [FIRST_NAME, "app:1"]), (RestartAction.KEEP, ["app:1", "app:1"])],
 )
-def test_a_restart_names_the_image_only_if_it_replaces_the_containers(in_place, expected):
+def test_a_restart_names_the_image_only_if_it_replaces_the_containers(action, expected):
     """A restart in place keeps the image."""
-    shop = Shop()
+    shop = Shop(dray=ServiceExtensions(on_restart=action))
     call = replace(call_as("root"), running_images=(RunningImage("web", 1, FIRST),))
-    shop.write(projects.restart_services(shop.snapshot, "shop", [], call, in_place=in_place))
+    shop.write(projects.restart_services(shop.snapshot, "shop", [], call))
     assert shop.list_images() == expected
 
 

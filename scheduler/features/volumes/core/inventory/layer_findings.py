@@ -45,7 +45,7 @@ def list_layer_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator
         end = "update" if snapshot.services[key].spec.keeps_containers else "restart"
         message = (
             f"its {database.engine} data at {database.path} is in the container, outside any "
-            f"volume, so the next {end}, failover or `dray restart` deletes it"
+            f"volume, so the next {end} or failover deletes it"
         )
         subject, step = f"{key.project}/{key.service}", suggest_volume(snapshot, key, database)
         headline = f"{subject} will lose its database at the next {end}"

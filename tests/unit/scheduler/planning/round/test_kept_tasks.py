@@ -139,7 +139,7 @@ class Cluster(Leader):
     def restart(self):
         """Restart web in place; return how often each task was assigned again."""
         self.revise(restarted_revision=self.snapshot.services[WEB].revision + 1)
-        steps = [step for _ in range(12) for step in self.round().steps]
+        steps = [step for _ in range(24) for step in self.round().steps]
         return sorted(step.action.task_id for step in steps if getattr(step.action, "kept", None))
 
     def set_availability(self, node, availability):
@@ -236,6 +236,59 @@ def test_a_restart_in_place_runs_a_container_again_that_has_exited(state):
     cluster.settle()
     assert cluster.restart() == sorted(before)
     assert (cluster.locate(), cluster.snapshot.job_verdicts) == (before, {})
+
+
+def list_turns(cluster, *names):
+    """Restart services; return the slots that were down together, in the order of the rounds."""
+    every, turns = {task.slot for task in cluster.tasks()}, []
+    for key in (ServiceKey("shop", name) for name in names):
+        number = cluster.snapshot.services[key].revision + 1
+        cluster.revise(key=key, restarted_revision=number, is_restart=True)
+    for _ in range(30):
+        cluster.round()
+        down = every - {task.slot for task in cluster.tasks() if not task.stop}
+        turn = " ".join(f"{slot.service}.{slot.slot}" for slot in sorted(down))
+        turns += [turn] if turn and turn not in turns else []
+    return turns
+
+
+@pytest.mark.parametrize(
+    ("parallelism", "extensions", "turns"),
+    [
+        (1, "", ["web.1", "web.2", "web.3"]),
+        (2, "", ["web.1 web.2", "web.3"]),
+        (0, "", ["web.1 web.2 web.3"]),
+        (0, "unavailable_max: 1", ["web.1", "web.2", "web.3"]),
+    ],
+)
+def test_replicas_restart_in_turn(parallelism, extensions, turns):
+    """Each returns to its container."""
+    deploy = f"replicas: 3, update_config: {{parallelism: {parallelism}}}"
+    cluster = Cluster(f"deploy: {{{deploy}}}, x-dray: {{{extensions}}}")
+    before = cluster.locate()
+    assert (list_turns(cluster, "web"), cluster.locate()) == (turns, before)
+
+
+def test_a_restart_stops_at_a_replica_that_does_not_come_back():
+    """The others keep serving, and follow once it does."""
+    cluster = Cluster("deploy: {replicas: 2}")
+    first = min(cluster.tasks(), key=lambda task: task.slot).task_id
+    cluster.revise(restarted_revision=2)
+    for _ in range(12):
+        is_back = any(task.service_revision == 2 for task in cluster.tasks())
+        cluster.exits = {first: AttemptState.STARTING} if is_back else {}
+        cluster.round()
+    assert sorted(task.service_revision for task in cluster.tasks() if not task.stop) == [1, 2]
+    assert reasons.RestartPending("web", 1) in cluster.notes
+    cluster.exits = {}
+    cluster.settle()
+    assert [task.service_revision for task in cluster.tasks()] == [2, 2]
+
+
+def test_a_dependency_restarts_first():
+    """All its replicas are back before its client stops."""
+    cluster = Cluster("depends_on: [db]", "db: {image: db, deploy: {replicas: 2}}")
+    assert list_turns(cluster, "web", "db") == ["db.1", "db.2", "web.1"]
 
 
 def test_a_restart_in_place_stops_nothing_that_could_not_start_again():
