@@ -6,7 +6,7 @@ from collections import Counter
 
 from tests.differential import parallel_runner
 from tests.differential.runner import run_scenario
-from tests.differential.scenario import load_recording, load_scenarios, save_recording
+from tests.differential.scenario import Spelling, load_recording, load_scenarios, save_recording
 
 
 def record(scenarios):
@@ -21,17 +21,18 @@ def record(scenarios):
                 print(parallel_runner.format_transcript(scenario, outputs))
 
 
-def check(scenarios, nodes):
+def check(scenarios, spelling, nodes):
     """Print a verdict for each scenario, and return whether none failed."""
     verdicts = Counter()
-    with parallel_runner.start_dray(nodes) as dray:
+    with parallel_runner.start_dray(spelling, nodes) as dray:
         for scenario, report in parallel_runner.run_all(
             parallel_runner.check_scenario, dray, scenarios
         ):
             verdict = "FAILED" if report else "deliberate" if scenario.differences else "same"
             verdicts[verdict] += 1
             print(f"{verdict:11} {scenario.name}\n{report}".rstrip(), flush=True)
-    print(f"{len(scenarios)} scenarios:", ", ".join(f"{n} {word}" for word, n in verdicts.items()))
+    counts = ", ".join(f"{count} {word}" for word, count in verdicts.items())
+    print(f"{len(scenarios)} scenarios with `{spelling}`: {counts}")
     return not verdicts["FAILED"]
 
 
@@ -41,13 +42,18 @@ def main():
     parser.add_argument("patterns", nargs="*", metavar="AREA_OR_NAME", help="may have wildcards")
     parser.add_argument("--record", action="store_true", help="only record, also unchanged ones")
     parser.add_argument("--nodes", type=int, default=parallel_runner.NODES, help="of the cluster")
+    parser.add_argument("--spelling", type=Spelling, choices=list(Spelling), help="only this one")
     args = parser.parse_args()
     scenarios = load_scenarios(*args.patterns)
     if not scenarios:
         parser.error("no scenario matches")
     if outdated := [s for s in scenarios if args.record or load_recording(s) is None]:
         record(outdated)
-    return 0 if args.record or check(scenarios, args.nodes) else 1
+    if args.record:
+        return 0
+    spellings = [args.spelling] if args.spelling else Spelling
+    verdicts = [check(scenarios, spelling, args.nodes) for spelling in spellings]
+    return 0 if all(verdicts) else 1
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ from pathlib import Path
 from tests.differential import nameserver
 from tests.differential.compare import find_faults
 from tests.differential.runner import Program, run_scenario
-from tests.differential.scenario import load_differences, load_recording
+from tests.differential.scenario import Spelling, load_differences, load_recording
 from tests.e2e.cluster import cluster_on
 from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
@@ -44,15 +44,15 @@ def start_compose():
 
 
 @contextlib.contextmanager
-def start_dray(nodes=NODES):
-    """Yield dray on some nodes."""
+def start_dray(spelling, nodes=NODES):
+    """Yield one spelling of dray, on some nodes."""
     with (
         _start_lab(nodes) as lab,
         tempfile.TemporaryDirectory() as directory,
         EtcdCluster(1, Path(directory), hosts=lab.hosts[:1]) as etcd,
         cluster_on(lab, etcd, lab.hosts[:1], lab.hosts) as cluster,
     ):
-        yield Program.for_dray(cluster)
+        yield Program.for_dray(cluster, spelling)
 
 
 def run_all(function, program, scenarios):
@@ -71,8 +71,12 @@ def check_scenario(program, scenario):
     """Run a scenario, and return a report of its faults; empty if there are none."""
     expected = load_recording(scenario)
     assert expected is not None, f"run `python -m tests.differential {scenario.name}` to record it"
+    differences = load_differences()
+    if program.spelling is not Spelling.OWN:
+        absent = [n for n, d in differences.items() if d.scope == "own" or not program.spelling]
+        scenario = scenario.drop_differences(absent)
     actual, outputs = run_scenario(program, scenario, expected)
-    faults = find_faults(scenario, expected, actual, outputs, load_differences())
+    faults = find_faults(scenario, expected, actual, outputs, differences)
     return "\n".join([*faults, format_transcript(scenario, outputs)]) if faults else ""
 
 

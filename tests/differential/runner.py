@@ -20,6 +20,7 @@ from tests.differential.observe import (
     Observer,
     describe_changes,
 )
+from tests.differential.scenario import Spelling
 from tests.e2e.cluster import DRAY
 from tests.lab import Lab, upstream
 from tests.lab.errors import LabError
@@ -55,7 +56,7 @@ class Program:
     argv: tuple[str, ...]
     labels: Labels
     environment: dict[str, str] = field(default_factory=dict)
-    compose_words: tuple[str, ...] = ()  # what gives its commands Compose's meaning
+    spelling: Spelling | None = None  # None for Compose itself
 
     @classmethod
     def for_compose(cls, lab):
@@ -63,10 +64,11 @@ class Program:
         return cls(lab, (str(upstream.build("compose") / "docker-compose"),), COMPOSE_LABELS)
 
     @classmethod
-    def for_dray(cls, cluster):
-        """Return dray, connected to a cluster."""
+    def for_dray(cls, cluster, spelling):
+        """Return one spelling of dray, connected to a cluster."""
+        argv = (*DRAY, "compose") if spelling is Spelling.COMPOSE else DRAY
         environment = {**cluster.access, "ALL_NOTES": "--notes"}
-        return cls(cluster.lab, DRAY, DRAY_LABELS, environment, ("compose",))
+        return cls(cluster.lab, argv, DRAY_LABELS, environment, spelling)
 
 
 class Shell:
@@ -124,8 +126,8 @@ def run_scenario(program, scenario, expected=None):
     Args:
         expected: Compose's results, which a step with `settle` waits for.
     """
-    if scenario.has_compose_meaning:
-        program = replace(program, argv=(*program.argv, *program.compose_words))
+    if scenario.is_script and program.spelling is Spelling.OWN:
+        program = replace(program, environment={**program.environment, "IS_SCRIPT": "1"})
     project = "p" + hashlib.sha256(scenario.name.encode()).hexdigest()[:6]
     observer = Observer(program.lab.hosts, program.labels, project)
     results, outputs, containers = [], [], {}

@@ -3,7 +3,8 @@
 import fnmatch
 import hashlib
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from pathlib import Path
 
 import yaml
@@ -14,6 +15,13 @@ ANCHORS = (
     "anchors: [&box {image: 'dray-test/busybox:1', init: true},"
     " &idle {<<: *box, command: [sleep, '9999']}]\n"
 )
+
+
+class Spelling(StrEnum):
+    """The two ways to write a command of dray, which must have the same effect."""
+
+    OWN = "dray"
+    COMPOSE = "dray compose"
 
 
 @dataclass(frozen=True)
@@ -40,8 +48,8 @@ class Scenario:
     host_resolv_conf: str = ""
 
     @property
-    def has_compose_meaning(self):
-        """Whether dray runs the steps with `dray compose`, instead of its own commands."""
+    def is_script(self):
+        """Whether the steps rely on how long Compose waits, and on the columns of its lists."""
         return self.area in ("scripts", "compose_command")
 
     @property
@@ -55,6 +63,14 @@ class Scenario:
     def differences(self):
         """The names of the deliberate differences that the scenario shows."""
         return {name for step in self.steps for name in step.differs}
+
+    def drop_differences(self, names):
+        """Return the scenario for a program that does not have these differences."""
+        steps = [
+            replace(step, differs={n: a for n, a in step.differs.items() if n not in names})
+            for step in self.steps
+        ]
+        return replace(self, steps=steps)
 
 
 @dataclass(frozen=True)
