@@ -74,7 +74,7 @@ class LoadSession:
         project_name: The project's name, once it is known.
         is_named_by_directory: No flag, variable or `name:` gives that name.
         job_names: Names of the services that files have under `jobs:`.
-        env_warnings: Unset variables in env files, and a `$PWD` that suggests another name.
+        env_warnings: Unset variables in env files.
         redactor: Knows where confidential values were used.
         local_sources: Bind mount sources that were written relative to this host.
         resolver: Decrypts files and runs commands; None: both are refused.

@@ -101,7 +101,8 @@ class LoadRequest:
         secret_scope: What is decrypted or fetched.
         applied_variables: The `COMPOSE_*` variables that the caller has applied itself.
         warnings: Warnings about the choice of the files; they are passed on to `Loaded.warnings`.
-        directory_link: The symbolic link through which the user entered the project directory.
+        directory_link: The symbolic link through which the user entered the project directory. It
+            names the project, so `current` stays one project while its target changes.
         is_partial: Only `services` and their dependencies are used; others may lack env files.
         reads_env_files: Whether the `env_file` of a service is added to its `environment`.
     """

@@ -10,7 +10,9 @@ from dray.cluster.notices import NoticeKind
 from dray.compose.types import PROBLEMS_MAX, Problem
 
 PREFIX: Final = "COMPOSE_"
-PROCESS_VARIABLES: Final = frozenset({"COMPOSE_ANSI", "COMPOSE_ENV_FILES", "COMPOSE_PROGRESS"})
+PROCESS_VARIABLES: Final = frozenset(
+    {"COMPOSE_ANSI", "COMPOSE_DISABLE_ENV_FILE", "COMPOSE_ENV_FILES", "COMPOSE_PROGRESS"}
+)
 """These are applied before any env file is read."""
 
 _APPLIED: Final = frozenset(
@@ -27,7 +29,6 @@ _HINTS_BY_IGNORED_VARIABLE: Final = {
     "COMPOSE_BAKE": "dray builds each image separately",
     "COMPOSE_COMPATIBILITY": "`deploy:` always applies, and names keep their hyphens",
     "COMPOSE_CONVERT_WINDOWS_PATHS": "write Linux paths",
-    "COMPOSE_DISABLE_ENV_FILE": "`--env-file /dev/null` skips .env",
     "COMPOSE_DOCKER_CLI_BUILD": "only Compose 1 read it",
     "COMPOSE_EXPERIMENTAL": "dray has no experimental features",
     "COMPOSE_EXPERIMENTAL_GIT_REMOTE": "`dray sync` deploys from git",

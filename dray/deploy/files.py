@@ -14,7 +14,7 @@ from typing import Final
 
 from dray.compose import FileSystem, LoadRequest, Problem, SecretResolver
 from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, EnvFileError, parse_env_file
-from dray.compose.variables import PROCESS_VARIABLES
+from dray.compose.variables import PROCESS_VARIABLES, is_enabled
 from dray.errors import UsageError
 from dray.files import STANDARD_INPUT, DiskFiles
 from dray.model import string_map
@@ -25,8 +25,11 @@ DEFAULT_FILE_NAMES: Final = (
     "docker-compose.yml",
     "docker-compose.yaml",
 )
-_OVERRIDE_FILE_NAMES: Final = tuple(
-    name.replace(".y", ".override.y") for name in DEFAULT_FILE_NAMES
+_OVERRIDE_FILE_NAMES: Final = (
+    "compose.override.yml",
+    "compose.override.yaml",
+    "docker-compose.override.yml",
+    "docker-compose.override.yaml",
 )
 # Pipes have no project directory.
 PIPE_PATH_PREFIXES: Final = (STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")
@@ -64,74 +67,78 @@ def build_load_request(
     directory = selection.project_directory and _make_absolute_path(
         folder, selection.project_directory
     )
-    env_files: list[str] = list(selection.env_files) or [
-        path
-        for entry in environment.get("COMPOSE_ENV_FILES", "").split(",")
-        if (path := entry.strip())
-    ]
+    env_files = _choose_env_files(selection, environment, folder)
     paths: list[str] = list(selection.files or ())
     applied_variables = PROCESS_VARIABLES.intersection(environment)
     warnings: list[Problem] = []
     if not paths:
         base = directory or folder
-        environment = _with_env_files(env_files, environment, folder, base, files, resolver)
-        paths = _parse_compose_file_variable(environment) or _find_default_files_upwards(
-            base, files.exists, warnings
+        read = (os.path.join(base, ".env"),) if env_files is None else env_files
+        environment = _with_env_files(read, environment, files, resolver)
+        paths = _parse_compose_file_variable(environment)
+    is_relative = not os.path.isabs(selection.project_directory or next(iter(paths), ""))
+    paths = paths or _find_default_files_upwards(directory or folder, files.exists, warnings)
+    if not paths:
+        raise UsageError(
+            f"there is no {DEFAULT_FILE_NAMES[0]} in {directory or folder} or above it",
+            hint="name a Compose file with -f",
+            context={"missing": "file"},
         )
-        if not paths:
-            raise UsageError(
-                f"there is no {DEFAULT_FILE_NAMES[0]} in {base} or above it",
-                hint="name a Compose file with -f",
-                context={"missing": "file"},
-            )
-    if "-" in paths or paths[0].startswith(PIPE_PATH_PREFIXES):
-        if not directory:
-            warnings += _check_piped_directory(paths, folder)
-        paths = [STANDARD_INPUT if path == "-" else path for path in paths]
-        directory = directory or folder
+    paths = [_make_absolute_path(folder, STANDARD_INPUT if path == "-" else path) for path in paths]
+    if paths[0].startswith(PIPE_PATH_PREFIXES):
+        first = next((path for path in paths if path != STANDARD_INPUT), STANDARD_INPUT)
+        is_piped = first.startswith(PIPE_PATH_PREFIXES)
+        directory = directory or (folder if is_piped else os.path.dirname(first))
     profiles = selection.profiles or [
         name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")
     ]
     entered = environment.get("PWD", "") if isinstance(files, DiskFiles) else ""
-    base = directory or os.path.dirname(_make_absolute_path(folder, paths[0]))
-    is_linked = os.path.islink(entered) and os.path.realpath(entered) == base
+    base = directory or os.path.dirname(paths[0])
     return LoadRequest(
-        files=tuple(_make_absolute_path(folder, path) for path in paths),
+        files=tuple(paths),
         project_name=selection.project_name or environment.get("COMPOSE_PROJECT_NAME") or None,
         project_directory=directory or None,
         profiles=tuple(name for name in profiles if name),
         environment=string_map(environment),
-        env_files=tuple(_make_absolute_path(folder, path) for path in env_files)
-        if env_files
-        else None,
+        env_files=env_files,
         allow_ignored=selection.allow_ignored,
         applied_variables=applied_variables,
         warnings=tuple(warnings),
-        directory_link=entered if is_linked else "",
+        directory_link=_find_directory_link(base, folder, entered) if is_relative else "",
     )
 
 
-def _check_piped_directory(paths: Sequence[str], directory: str) -> list[Problem]:
-    """Warn if Compose would choose another project directory: that of the first real file."""
-    first = _make_absolute_path(directory, next((path for path in paths if path != "-"), "-"))
-    if first.startswith(PIPE_PATH_PREFIXES) or os.path.dirname(first) == directory:
-        return []
-    message = f"with `-f -` the project directory is {directory}, not that of {first}"
-    return [Problem(None, "", message, "choose one with --project-directory")]
+def _choose_env_files(
+    selection: FileSelection, environment: Mapping[str, str], directory: str
+) -> tuple[str, ...] | None:
+    """Return the absolute paths of the env files; None: `.env`, if there is one."""
+    listed = (entry.strip() for entry in environment.get("COMPOSE_ENV_FILES", "").split(","))
+    paths = selection.env_files or [path for path in listed if path]
+    if not (paths or is_enabled(environment, "COMPOSE_DISABLE_ENV_FILE")):
+        return None
+    return tuple(_make_absolute_path(directory, path) for path in paths)
+
+
+def _find_directory_link(project_directory: str, working_directory: str, entered: str) -> str:
+    """Return the symbolic link that is the project directory to the user's shell; else nothing.
+
+    Args:
+        entered: `$PWD`, which keeps the links that the working directory has resolved.
+    """
+    path = _make_absolute_path(entered, os.path.relpath(project_directory, working_directory))
+    is_link = bool(entered) and os.path.islink(path)
+    return path if is_link and os.path.realpath(path) == project_directory else ""
 
 
 def _with_env_files(
-    env_files: list[str],
+    env_files: Sequence[str],
     environment: Mapping[str, str],
-    directory: str,
-    base: str,
     files: FileSystem,
     resolver: SecretResolver | None,
 ) -> Mapping[str, str]:
     """Return the environment plus the env files' variables; the environment takes precedence."""
     added: dict[str, str] = {}
-    for path in env_files or [os.path.join(base, ".env")]:
-        absolute_path = _make_absolute_path(directory, path)
+    for absolute_path in env_files:
         is_file = files.exists(absolute_path) and not files.exists(f"{absolute_path}/.")
         content = files.read(absolute_path, ENV_FILE_BYTES_MAX) if is_file else None
         if content is None or len(content) > ENV_FILE_BYTES_MAX:

@@ -254,17 +254,11 @@ faults-are-not-copied:
   reason: that is what the file says
   says: ""
 
-some-variables-have-no-effect:
-  compose: reads `COMPOSE_DISABLE_ENV_FILE`, `COMPOSE_COMPATIBILITY`, `COMPOSE_PARALLEL_LIMIT` and others
-  dray: "[warns about them](#compose-variables)"
-  reason: some mean nothing on a cluster, and the others would change a deployed project
-  says: "COMPOSE_\\w+: has no effect"
-
-ambiguous-files:
-  compose: prefers `compose.override.yml` to `.yaml`; with `-f - -f DIR/FILE`, DIR is the project directory; names a project after a symbolic link to its directory
-  dray: prefers `.yaml`, the working directory and the link's target, with a warning
-  reason: the choice is part of a deployed project's identity
-  says: is used, and not|the project directory is|after the link
+names-keep-their-hyphens:
+  compose: with `--compatibility` or `COMPOSE_COMPATIBILITY`, names a container `shop_web_1`
+  dray: names it `shop-web-1`, and [warns about the variable](#compose-variables)
+  reason: a container's name must not depend on who deploys it; `container_name` chooses another
+  says: "COMPOSE_COMPATIBILITY: has no effect"
 
 create-makes-no-container:
   scope: commands

@@ -307,14 +307,11 @@ def _resolve_project_name(
             problems.add(mark, ("name",), error.message, error.hint)
             return _FALLBACK_PROJECT_NAME
     session.is_named_by_directory = not declared
-    name = normalise_project_name(declared or posixpath.basename(directory.rstrip("/")))
+    entered = request.directory_link or directory
+    name = normalise_project_name(declared or posixpath.basename(entered.rstrip("/")))
     if not name:
         problems.add(mark, "name", "the project has no name", "set one with --project-name")
         return _FALLBACK_PROJECT_NAME
-    link = normalise_project_name(posixpath.basename(request.directory_link))
-    if not declared and link not in ("", name):
-        message = f"the project is named {name} after its directory, not {link} after the link"
-        session.env_warnings[Problem(None, "", message, "set `name:` in the file")] = None
     return name
 
 

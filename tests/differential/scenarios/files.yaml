@@ -187,8 +187,13 @@ file-choices-that-would-replace-containers:
     both/compose.override.yaml: {services: {web: {image: yaml}}}
     both/compose.override.yml: {services: {web: {image: yml}}}
   steps:
-    - {do: COMPOSE_DISABLE_ENV_FILE=1 compose config --images, differs: {some-variables-have-no-effect: [stdout]}}
-    - {do: cd both && compose config --images, differs: {ambiguous-files: [stdout]}}
-    - do: "echo 'services: {}' | compose -f both/compose.yaml -f - config | grep ^name"
-      differs: {ambiguous-files: [stdout]}
-    - {do: ln -s both current && cd current && compose config | grep ^name, differs: {ambiguous-files: [stdout]}}
+    - COMPOSE_DISABLE_ENV_FILE=1 compose config --images
+    - cd both && compose config --images
+    - "echo 'services: {}' | compose -f both/compose.yaml -f - config | grep ^name"
+    - ln -s both current && cd current && compose config | grep ^name
+
+compatibility-changes-the-separator:
+  compose: {services: {web: {<<: *idle, deploy: {placement: {constraints: [node.hostname == host1]}}}}}
+  steps:
+    - do: COMPOSE_COMPATIBILITY=1 compose up --wait >&2; docker exec ${PROJECT}_web_1 true
+      differs: {names-keep-their-hyphens: [exit]}

@@ -54,6 +54,10 @@ def _request(
             ("/a/b/compose.yaml", "/a/b/compose.override.yaml"),
             ("/a/b/compose.yaml", "/a/b/compose.override.yaml"),
         ),
+        (
+            ("/a/b/compose.yaml", "/a/b/compose.override.yaml", "/a/b/compose.override.yml"),
+            ("/a/b/compose.yaml", "/a/b/compose.override.yml"),
+        ),
     ],
     ids=str,
 )
@@ -219,3 +223,40 @@ def test_an_ignored_key_is_printed_by_check_but_not_by_quiet_with_allow_ignored(
     assert "ignored: " in capsys.readouterr().err
     assert main(["config", "-q", "--allow-ignored", "-f", str(file)], {}) == ExitCode.CONVERGED
     assert capsys.readouterr() == ("", "")
+
+
+def test_the_first_file_beside_standard_input_gives_the_project_directory():
+    """Its position does not matter."""
+    assert _request("-f", "-", "-f", "deploy/app.yaml").project_directory == "/a/b/deploy"
+    assert _request("-f", "deploy/app.yaml", "-f", "-").project_directory is None
+
+
+def test_a_variable_disables_only_the_default_env_file():
+    """`.env` then chooses no Compose file either."""
+    disabled = {"COMPOSE_DISABLE_ENV_FILE": "1", "files": ("/a/b/compose.yaml",)}
+    request = _request(env="COMPOSE_FILE=other.yaml", **disabled)
+    assert (request.files, request.env_files) == (("/a/b/compose.yaml",), ())
+    assert _request("--env-file", "x.env", **disabled).env_files == ("/a/b/x.env",)
+
+
+@pytest.mark.parametrize(
+    ("entered", "flags", "name"),
+    [
+        ("current", [], "current"),
+        ("current/src", [], "current"),
+        ("current/src", ["-f", "../compose.yaml"], "current"),
+        ("current", ["-f", "{root}/release-7/compose.yaml"], "release-7"),
+        ("release-7", [], "release-7"),
+    ],
+)
+def test_a_link_through_which_the_directory_was_entered_names_the_project(
+    tmp_path, monkeypatch, capsys, entered, flags, name
+):
+    """Otherwise each release behind `current` would be a new project, with empty volumes."""
+    (tmp_path / "release-7/src").mkdir(parents=True)
+    (tmp_path / "release-7/compose.yaml").write_text("services: {web: {image: x}}")
+    (tmp_path / "current").symlink_to("release-7")
+    monkeypatch.chdir(tmp_path / entered)
+    flags = [flag.format(root=tmp_path) for flag in flags]
+    main(["config", *flags], {"PWD": str(tmp_path / entered)})
+    assert yaml.safe_load(capsys.readouterr().out)["name"] == name

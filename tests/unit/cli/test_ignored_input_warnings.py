@@ -81,11 +81,3 @@ def test_used_variables_get_no_warning(check):
     """They are interpolated, passed on, applied or switched off."""
     text = "services: {web: {image: $COMPOSE_A, environment: [COMPOSE_B]}}"
     assert check(text, "COMPOSE_A=a\nCOMPOSE_B=b\nCOMPOSE_MENU=0", COMPOSE_ANSI="never") == ""
-
-
-def test_a_symlinked_project_directory_gets_a_name_warning(check, tmp_path):
-    """Compose would name the project after the link, unless the file names it."""
-    link = tmp_path / "current"
-    link.symlink_to(tmp_path)
-    assert "not current after the link" in check(WEB, PWD=str(link))
-    assert check(f"name: shop\n{WEB}", PWD=str(link)) == ""
