@@ -27,6 +27,7 @@ from dray.deploy.images.image_pins import fetch_stored_services, fetch_tag_pins,
 from dray.deploy.images.node_tags import follow_docker_pulls
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.images.rebuilt_tags import Rebuild, find_rebuilds
+from dray.deploy.linked_project import refuse_second_project
 from dray.deploy.local_files import fetch_cluster_facts, resolve_local_mounts
 from dray.deploy.node_gaps import collect_gap_warnings
 from dray.deploy.notes import (
@@ -185,6 +186,8 @@ class Deployment:
             self._deployed = response.spec
             if response.project is not None and not response.project.is_removing:
                 old_source, lasting = response.project.source, response.spec
+        if self._deployed is None and self.loaded.is_named_by_directory:
+            await refuse_second_project(client, name, self.directory)
         self.notices.recall(old_source)
         await self._use_stored_secrets(client, lasting)
         resolving = resolve_local_mounts(

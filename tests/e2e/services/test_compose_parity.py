@@ -4,12 +4,13 @@ import pytest
 
 from tests.differential import parallel_runner
 from tests.differential.runner import Program
-from tests.differential.scenario import load_scenarios
+from tests.differential.scenario import Spelling, load_scenarios
 
 
 @pytest.mark.timeout(600)
-def test_quick_scenarios_match_docker_compose(cluster):
+@pytest.mark.parametrize("spelling", Spelling)
+def test_quick_scenarios_match_docker_compose(cluster, spelling):
     """None has an undeclared or silent difference."""
     scenarios = [scenario for scenario in load_scenarios() if scenario.quick]
     assert scenarios
-    parallel_runner.assert_no_faults(Program.for_dray(cluster), scenarios)
+    parallel_runner.assert_no_faults(Program.for_dray(cluster, spelling), scenarios)
