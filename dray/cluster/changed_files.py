@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import posixpath
+import shlex
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dray.views.changed_files import ChangedFiles
 from dray.views.text import join_truncated, pluralize
+
+if TYPE_CHECKING:
+    from dray.cluster.node_messages import ReplacedContainer
 
 PREVIEW_TIMEOUT_S: Final = 10.0  # for all containers; a drain or a move waits for the list
 PATHS_MAX: Final = 8  # of one container
@@ -50,6 +54,23 @@ def describe_discarded_files(containers: Iterable[tuple[str, ChangedFiles]]) -> 
         shown = join_truncated(others, _NAMES_SHOWN_MAX)
         lines[_LINES_MAX:] = [f"replacing {shown} may discard changed files too"]
     return lines
+
+
+def describe_kept_files(replica: str, node: str, container: ReplacedContainer) -> str:
+    """Return which files a replica's old container has changed, and how to get them."""
+    files, source = container.files, "/"
+    what = f"files that may have changed ({files.problem})"
+    if files.count:
+        source = posixpath.commonpath(files.paths)
+        count = f"{'at least ' if files.problem else ''}{pluralize(files.count, 'changed file')}"
+        what = f"{count} outside the mounts ({', '.join(files.paths)})"
+    command = ("docker", "cp", f"{container.name}:{source}", ".")
+    if container.archive:
+        command = ("tar", "-xf", container.archive)
+    return (
+        f"{node} keeps {what} of the old container of {replica}, until its service is next "
+        f"deployed; to get them, run `{shlex.join(command)}` there"
+    )
 
 
 def _describe(names: Sequence[str], files: ChangedFiles) -> str:

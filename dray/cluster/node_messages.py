@@ -199,6 +199,23 @@ class ContainerConflict:
 
 
 @dataclass(frozen=True, slots=True)
+class ReplacedContainer:
+    """A stopped container with changed files, which a failover or a move has replaced.
+
+    Attributes:
+        slot: The slot whose task it ran.
+        name: The container's name.
+        files: What it has changed outside its mounts.
+        archive: The tar file on the node that has those files; empty: the container has them.
+    """
+
+    slot: SlotKey
+    name: str
+    files: ChangedFiles
+    archive: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class FaultReport:
     """All faults of the node, sent when one appears, changes or goes.
 
@@ -207,11 +224,13 @@ class FaultReport:
         damaged_objects: The damaged objects, at most 100; they are no faults of the node as a
             whole.
         conflicts: The containers that are in the way of a service, at most 100.
+        replaced_containers: The newest replaced containers that the node keeps, at most 100.
     """
 
     faults: tuple[Fault, ...] = ()
     damaged_objects: tuple[DamagedObject, ...] = ()
     conflicts: tuple[ContainerConflict, ...] = ()
+    replaced_containers: tuple[ReplacedContainer, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -136,6 +136,8 @@ class Assignment:
         kept_task_ids: Tasks that may be assigned again, so the node keeps their stopped containers.
         startable_task_ids: The kept tasks whose containers may run if a user starts them with
             `docker start`.
+        replaced_slots: Slots whose tasks have left the node since their services were last
+            deployed, so the node keeps those stopped containers that have changed files.
     """
 
     cluster_id: ClusterId
@@ -146,6 +148,7 @@ class Assignment:
     specs: tuple[TaskSpecEntry, ...] = ()
     kept_task_ids: tuple[TaskId, ...] = ()
     startable_task_ids: tuple[TaskId, ...] = ()
+    replaced_slots: tuple[SlotKey, ...] = ()
 
     @property
     def version(self) -> tuple[Epoch, StoreRevision]:

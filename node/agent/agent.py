@@ -71,6 +71,7 @@ from dray.node.agent.tasks.images import (
     PlatformChecker,
     read_emulated_architectures,
 )
+from dray.node.agent.tasks.replaced_containers import ReplacedContainers
 from dray.node.agent.tasks.task_runner import TaskRunner
 from dray.node.agent.tasks.task_steps import TaskStepExecutor, VolumePreparer
 from dray.node.agent.tasks.task_table import TaskTable
@@ -173,6 +174,7 @@ class Agent:
         self.pull_progress_by_image: dict[str, PullProgress] = {}
         self.volumes_changed = ChangeSignal()
         self.damaged = DamagedContainers(parts.runtime, parts.disk.path, clock, parts.log)
+        self.replaced = self._make_replaced_containers()
         notify, make_way = self.volumes_changed.notify, self.remove_kept_containers
         self.volume_remover = VolumeRemover(parts.runtime, self.tasks, parts.log, notify, make_way)
         self.volume_keeping = VolumeKeeping(
@@ -239,6 +241,7 @@ class Agent:
         await self.pauses.recover()
         await self.log_archive.load()
         await self.damaged.load()
+        await self.replaced.load()
         disk = self._parts.disk
         stored = await asyncio.to_thread(disk.read_tasks)
         boot_id = await asyncio.to_thread(disk.read_boot_id)
@@ -311,6 +314,8 @@ class Agent:
                 self.tasks.replace_state(replace(state, service_revision=revision))
         self._departed = self._list_departed(assigned, change.to_stop)
         self.assigned = assigned
+        if before and before.assignment.replaced_slots != assigned.assignment.replaced_slots:
+            self.replaced.request_check()
         # Again: adoption may have found unknown containers meanwhile.
         change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphan_ids)
         self.tasks.orphan_ids = frozenset(change.orphans)
@@ -663,6 +668,7 @@ class Agent:
                 group.create_task(self._make_scale_to_zero().run(), name="sleeping")
                 group.create_task(self._holder.run(lambda: self.assigned), name="held connections")
                 group.create_task(self.volume_remover.run(self.cluster_id), name="volumes")
+                group.create_task(self.replaced.run(self.cluster_id), name="replaced containers")
                 group.create_task(self.log_archive.run(), name="log archive")
                 await asyncio.get_running_loop().create_future()
             finally:
@@ -677,6 +683,16 @@ class Agent:
         await NamespaceFollowers(
             self.tasks, self.get_attempt_spec, self._wake_runner, self._parts.runtime, self._clock
         ).run()
+
+    def _make_replaced_containers(self) -> ReplacedContainers:
+        parts = self._parts
+        replaced = ReplacedContainers(
+            *(parts.runtime, parts.content_files, parts.disk.path),
+            lambda: self.assigned.assignment.replaced_slots if self.assigned else None,
+            parts.log,
+        )
+        parts.runtime.make_way = replaced.make_way
+        return replaced
 
     def _make_unhealthy_task_controller(self) -> UnhealthyTaskController:
         return UnhealthyTaskController(
@@ -746,7 +762,7 @@ class Agent:
             self._publish_endpoints()
             states = self.tasks.states.values()
             kept = (s.container_id for s in states if s.is_kept and not s.is_started_by_user)
-            self._parts.runtime.set_kept_containers(frozenset(kept))
+            self._parts.runtime.set_kept_containers(self.replaced.container_ids.union(kept))
 
     async def _publish_stored_endpoints(self) -> None:
         """Publish the stored tasks if the engine is slow, so that their connections survive."""

@@ -33,6 +33,7 @@ from dray.node.agent.core.task_events import (
 )
 from dray.node.agent.tasks.damaged_containers import DamagedContainers
 from dray.node.agent.tasks.engine_outage import EngineOutageMonitor
+from dray.node.agent.tasks.replaced_containers import ReplacedContainers
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.agent.tasks.write_leases import (
@@ -64,6 +65,7 @@ class TaskOwner(Protocol):
     steps: TaskStepExecutor
     pauses: PauseRegistry
     damaged: DamagedContainers
+    replaced: ReplacedContainers
     assigned: AssignedTasks | None
     cluster_id: ClusterId | None
 
@@ -178,8 +180,10 @@ class ContainerTracker:
     def _filter_task_containers(self, containers: Iterable[Container]) -> list[Container]:
         """Return the containers that belong to tasks; log each of the others once."""
         known = {state.container_id for state in self._tasks.states.values()}
-        task_containers = []
+        task_containers, replaced_ids = [], self._agent.replaced.container_ids
         for container in containers:
+            if container.container_id in replaced_ids:
+                continue
             reason = explain_foreign_container(container, known)
             if not reason:
                 task_containers.append(container)
@@ -242,6 +246,8 @@ class ContainerTracker:
                 self.forget_exit(event.container_id)
             if event.kind is RuntimeEventKind.STARTED and event.identity is not None:
                 self._wake_if_finished(event.identity.task_id)
+                if event.container_id in self._agent.replaced.container_ids:
+                    self._agent.replaced.request_check()
             elif event.kind is RuntimeEventKind.HEALTH:
                 container = await self._inspect_briefly(event.container_id)
                 if container is not None:

@@ -12,7 +12,7 @@ respond, methods raise `Unavailable`: a fault of the node, while containers may 
 from __future__ import annotations
 
 import enum
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Final, Protocol
@@ -573,6 +573,8 @@ class Runtime(Protocol):
     """
 
     failures: EngineFailures
+    make_way: Callable[[str], Awaitable[None]]
+    """Called with a volume before its removal, to take stopped containers off it."""
 
     async def info(self) -> EngineInfo:
         """Return the engine's description of itself."""
@@ -650,6 +652,10 @@ class Runtime(Protocol):
 
         Its anonymous volumes are removed too, unless `label_volume` was called for one of them.
         """
+        ...
+
+    async def rename(self, container_id: str, name: str) -> None:
+        """Give a container a name that no other one has."""
         ...
 
     async def wait(

@@ -210,14 +210,14 @@ class StatusReporter:
             await self._clock.sleep(USAGE_REPORT_INTERVAL_S)
 
     async def _report_faults(self, send: SendToLeader) -> None:
-        faults, damaged = self._faults, self._agent.damaged
+        faults, damaged, replaced = self._faults, self._agent.damaged, self._agent.replaced
         while True:
-            versions = faults.changed.version, damaged.changed.version
-            conflicts = faults.list_conflicts()
-            await send(FaultReport(tuple(faults.list_faults()), damaged.reported, conflicts))
-            await wait_for_first(
-                faults.changed.wait(versions[0]), damaged.changed.wait(versions[1])
-            )
+            versions = [
+                (part.changed, part.changed.version) for part in (faults, damaged, replaced)
+            ]
+            containers = damaged.reported, faults.list_conflicts(), replaced.reported
+            await send(FaultReport(tuple(faults.list_faults()), *containers))
+            await wait_for_first(*(signal.wait(version) for signal, version in versions))
 
     async def _report_probe_results(self, send: SendToLeader) -> None:
         number = -1

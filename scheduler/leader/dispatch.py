@@ -57,6 +57,10 @@ class Dispatcher:
             changed = _changed_projects(self._last_snapshot, snapshot)
             due = _nodes_with_newer_assignment(snapshot, pushes)
             keepers = _nodes_with_changed_kept_tasks(self._last_snapshot, snapshot)
+            keepers.update(
+                differing_keys(self._last_snapshot.replaced_slots, snapshot.replaced_slots),
+                _nodes_with_replaced_slots(snapshot, changed),
+            )
             due |= _nodes_with_outdated_parts(snapshot, pushes, changed, keepers)
         await self._push_to_nodes(self._streams.get_push_cache(snapshot), sorted(due))
         self._last_snapshot = snapshot
@@ -125,6 +129,14 @@ def _nodes_with_changed_kept_tasks(before: Snapshot, after: Snapshot) -> set[Nod
     }
 
 
+def _nodes_with_replaced_slots(snapshot: Snapshot, projects: set[str]) -> set[NodeId]:
+    return {
+        node_id
+        for node_id, record in (snapshot.replaced_slots.items() if projects else ())
+        if any(item.slot.project in projects for item in record.slots)
+    }
+
+
 def _nodes_with_outdated_parts(
     snapshot: Snapshot,
     pushes: Mapping[NodeId, AssignmentPush],
@@ -135,7 +147,7 @@ def _nodes_with_outdated_parts(
 
     Args:
         changed: The projects that have changed.
-        keepers: The nodes whose kept tasks have changed.
+        keepers: The nodes whose stopped containers may have to stay or to go now.
     """
     if not changed and not keepers:
         return set()

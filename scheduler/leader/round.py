@@ -56,6 +56,10 @@ from dray.scheduler.planning.round.fault_isolation import FailingProjects, plan_
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.pacing import PAUSE_MIN_S, RoundPacer
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
+from dray.scheduler.planning.round.replaced_slots import (
+    ReplacedContainerEvents,
+    update_replaced_slots,
+)
 from dray.scheduler.planning.round.replaced_tasks import ReplacedTasks
 from dray.scheduler.planning.round.service_events import TaskFailureEvents, verdict_events
 from dray.scheduler.planning.round.steps import AssignmentStep
@@ -77,6 +81,7 @@ from dray.scheduler.store.core.events import (
     event_puts,
     limit_drafts,
 )
+from dray.scheduler.store.core.kept_records import ReplacedSlots
 from dray.scheduler.store.core.keys import CLOCK_OFFSET_KEY, LEADER_KEY, assignment_key
 from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
@@ -183,6 +188,7 @@ class SchedulingLoop:
         self._dirty_projects = DirtyProjects()
         self._failing_projects = FailingProjects()
         self._task_failure_events = TaskFailureEvents()
+        self._replaced_container_events = ReplacedContainerEvents()
         self.replaced_tasks = ReplacedTasks()
         self._planning_problems: tuple[str, ...] = ()
         self._next_full_round_at_s = 0.0  # infinite while a full round is in progress
@@ -411,7 +417,10 @@ class SchedulingLoop:
         without its event, even if this leader dies or the response is lost.
         """
         self._draft_events(planned)
-        verdicts = verdict_batches(planned.snapshot, planned.plan.verdicts)
+        all_steps = (step for batch in self._step_batches for step in batch.steps)
+        changes = (*planned.plan.verdicts, *update_replaced_slots(planned.snapshot, all_steps))
+        planned = replace(planned, plan=replace(planned.plan, verdicts=changes))
+        verdicts = verdict_batches(planned.snapshot, changes)
         batches = merge_batches(verdicts, self._step_batches)
         ahead_ms = round(planned.observed.wall_clock.ahead_s * 1000)
         if ahead_ms != planned.snapshot.clock_ahead_ms:  # needed to continue after a restart
@@ -497,12 +506,11 @@ class SchedulingLoop:
         self, planned: RoundPlan, written: list[Assignment], outcome: _CommittedChanges
     ) -> None:
         if written:
-            rollouts = {
-                change.verdict.service: change.verdict
-                for change in planned.plan.verdicts
-                if isinstance(change, StoreVerdict) and isinstance(change.verdict, RolloutVerdict)
-            }
+            stored = [c.verdict for c in planned.plan.verdicts if isinstance(c, StoreVerdict)]
+            rollouts = {v.service: v for v in stored if isinstance(v, RolloutVerdict)}
             snapshot = planned.snapshot
+            if replaced := {v.node_id: v for v in stored if isinstance(v, ReplacedSlots)}:
+                snapshot = replace(snapshot, replaced_slots={**snapshot.replaced_slots, **replaced})
             await self._dispatcher.push_committed_assignments(
                 snapshot, written, outcome.new_volume_pins, rollouts
             )
@@ -554,6 +562,7 @@ class SchedulingLoop:
         drafts += self._task_failure_events.collect_new_events(
             attempts, self._dirty_projects.slot_of, now_s, self._streams.read_clock()
         )
+        drafts += self._replaced_container_events.collect_new_events(snapshot, planned.observed)
         pending, fresh = pending_reasons_and_events(planned, self._pending_reasons)
         if _have_all_nodes_connected(planned):
             drafts += fresh

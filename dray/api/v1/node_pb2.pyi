@@ -898,6 +898,46 @@ class ContainerConflict(_message.Message):
 Global___ContainerConflict: _TypeAlias = ContainerConflict  # noqa: Y015
 
 @_typing.final
+class ReplacedContainer(_message.Message):
+    """A stopped container with changed files, which a failover or a move has replaced.
+    python: required=slot,name,files
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SLOT_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    ARCHIVE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The container's name."""
+    archive: _builtins.str
+    """The tar file on the node that has those files; empty: the container has them."""
+    @_builtins.property
+    def slot(self) -> _state_pb2.SlotKey:
+        """The slot whose task it ran."""
+
+    @_builtins.property
+    def files(self) -> _types_pb2.ChangedFiles:
+        """What it has changed outside its mounts."""
+
+    def __init__(
+        self,
+        *,
+        slot: _state_pb2.SlotKey | None = ...,
+        name: _builtins.str = ...,
+        files: _types_pb2.ChangedFiles | None = ...,
+        archive: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["files", b"files", "slot", b"slot"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "files", b"files", "name", b"name", "slot", b"slot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplacedContainer: _TypeAlias = ReplacedContainer  # noqa: Y015
+
+@_typing.final
 class FaultReport(_message.Message):
     """All faults of the node, sent when one appears, changes or goes."""
 
@@ -906,6 +946,7 @@ class FaultReport(_message.Message):
     FAULTS_FIELD_NUMBER: _builtins.int
     DAMAGED_OBJECTS_FIELD_NUMBER: _builtins.int
     CONFLICTS_FIELD_NUMBER: _builtins.int
+    REPLACED_CONTAINERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.Fault]:
         """All faults of the node; empty: none."""
@@ -918,16 +959,21 @@ class FaultReport(_message.Message):
     def conflicts(self) -> _containers.RepeatedCompositeFieldContainer[Global___ContainerConflict]:
         """The containers that are in the way of a service, at most 100."""
 
+    @_builtins.property
+    def replaced_containers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplacedContainer]:
+        """The newest replaced containers that the node keeps, at most 100."""
+
     def __init__(
         self,
         *,
         faults: _abc.Iterable[_state_pb2.Fault] | None = ...,
         damaged_objects: _abc.Iterable[Global___DamagedObject] | None = ...,
         conflicts: _abc.Iterable[Global___ContainerConflict] | None = ...,
+        replaced_containers: _abc.Iterable[Global___ReplacedContainer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "damaged_objects", b"damaged_objects", "faults", b"faults"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "damaged_objects", b"damaged_objects", "faults", b"faults", "replaced_containers", b"replaced_containers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

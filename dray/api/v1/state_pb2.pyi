@@ -1182,6 +1182,7 @@ class Assignment(_message.Message):
     SPECS_FIELD_NUMBER: _builtins.int
     KEPT_TASK_IDS_FIELD_NUMBER: _builtins.int
     STARTABLE_TASK_IDS_FIELD_NUMBER: _builtins.int
+    REPLACED_SLOTS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The id of the cluster that the assignment belongs to."""
     node_id: _builtins.bytes
@@ -1208,6 +1209,12 @@ class Assignment(_message.Message):
     def startable_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The kept tasks whose containers may run if a user starts them with `docker start`. Sorted."""
 
+    @_builtins.property
+    def replaced_slots(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlotKey]:
+        """Slots whose tasks have left the node since their services were last deployed, so the node keeps
+        those stopped containers that have changed files. Sorted.
+        """
+
     def __init__(
         self,
         *,
@@ -1219,10 +1226,11 @@ class Assignment(_message.Message):
         specs: _abc.Iterable[Global___TaskSpecEntry] | None = ...,
         kept_task_ids: _abc.Iterable[_builtins.bytes] | None = ...,
         startable_task_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        replaced_slots: _abc.Iterable[Global___SlotKey] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "epoch", b"epoch", "kept_task_ids", b"kept_task_ids", "mod_revision", b"mod_revision", "node_id", b"node_id", "specs", b"specs", "startable_task_ids", b"startable_task_ids", "tasks", b"tasks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "epoch", b"epoch", "kept_task_ids", b"kept_task_ids", "mod_revision", b"mod_revision", "node_id", b"node_id", "replaced_slots", b"replaced_slots", "specs", b"specs", "startable_task_ids", b"startable_task_ids", "tasks", b"tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -156,6 +156,7 @@ def validate_assignment(
         tuple(known[key] for key in needed),
         assignment.kept_task_ids,
         assignment.startable_task_ids,
+        assignment.replaced_slots,
     )
     return AssignedTasks(complete, {parts.project: parts for parts in projects})
 

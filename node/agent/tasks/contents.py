@@ -201,6 +201,22 @@ class ContentFileStore:
         finally:
             await asyncio.to_thread(_remove_fillers, erased.values())
 
+    async def replace_with_fillers(self, mount_sources: StringMap) -> None:
+        """Put empty files in place of the removed configs and secrets of a replaced container."""
+        for path in self._select_own_paths(mount_sources):
+            await asyncio.to_thread(_fill, path)
+
+    async def remove_fillers(self, mount_sources: StringMap) -> None:
+        """Undo `replace_with_fillers`."""
+        for path in self._select_own_paths(mount_sources):
+            await asyncio.to_thread(_remove_fillers, [path])
+            with contextlib.suppress(OSError):  # it has other files
+                await asyncio.to_thread(path.parent.rmdir)
+
+    def _select_own_paths(self, mount_sources: StringMap) -> list[Path]:
+        roots = set(self._directory_by_kind.values())
+        return [Path(path) for _, path in mount_sources if not roots.isdisjoint(Path(path).parents)]
+
     async def read_secret_files(self, task_id: TaskId) -> list[str]:
         """Return the contents of the secrets that were written for a task."""
         directory = self._directory_by_kind[ContentKind.SECRET] / task_id

@@ -84,6 +84,7 @@ from dray.node.agent.tasks.images import (
 )
 from dray.node.agent.tasks.known_secrets import KnownSecrets
 from dray.node.agent.tasks.lifecycle import describe_hook, run_hook, stop_container
+from dray.node.agent.tasks.replaced_containers import ReplacedContainers
 from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
 from dray.node.resources.memory_kills import MemoryKills
@@ -181,6 +182,7 @@ class StepContext(Protocol):
 
     volume_keeping: VolumeKeeping
     damaged: DamagedContainers
+    replaced: ReplacedContainers
     drain_deadline_s: float  # monotonic; a host's shutdown ends all waits for clients then
 
     def list_running_container_ids(self, service: ServiceKey) -> list[str]:
@@ -364,7 +366,8 @@ class TaskStepExecutor:
         return None
 
     async def _find_reusable(self, work: AttemptSpec, state: TaskState) -> Container | None:
-        if (container := await self._find_intact(work, state.container_id)) is None:
+        container = await self._find_intact(work, state.container_id)
+        if container is None or state.container_id in self._context.replaced.container_ids:
             return None
         refusals = self._start_refusals.get(state.task_id, ())
         if len(refusals) >= START_REFUSALS_MAX and not container.is_alive:
@@ -934,7 +937,7 @@ class TaskStepExecutor:
             and not container.is_alive
             and volume in dict(container.mount_sources).values()
         ):
-            await self._remove_container(container)
+            await self._remove_container(container, is_last=True)
 
     async def remove_abandoned_containers(self, volume: str) -> None:
         """Remove the abandoned containers that have a volume, which a user has told to remove."""
@@ -948,20 +951,21 @@ class TaskStepExecutor:
         # Quick crashes and daemon restarts can leave containers of any earlier attempt.
         for container in await self._list_containers(work.cluster_id, state.task_id):
             if not explain_foreign_container(container, known=(state.container_id,)):
-                await self._remove_container(container)
+                await self._remove_container(container, is_last=True)
         self._start_refusals.pop(state.task_id, None)
         self._anonymous_volumes.forget_task(state.task_id, state.slot)
         self.attach_gate.forget_task(state.task_id)
         await self._network.release_addresses(state.task_id)
         await self._contents.remove_task_files(state.task_id)
         self.secrets.forget(state.task_id)
+        self._context.replaced.request_check()
 
     async def _wait_for_removals(self, task_id: TaskId) -> None:
         if removals := [t for key, t in self._removals.items() if key and key.task_id == task_id]:
             await asyncio.wait(removals)
 
-    async def _remove_container(self, container: Container) -> None:
-        """Remove a container once its log is archived, or abandon it if it is damaged."""
+    async def _remove_container(self, container: Container, *, is_last: bool = False) -> None:
+        """Remove a container once its log is archived, unless it is damaged or its files stay."""
         if container.container_id not in self._doomed_ids:
             if container.damage:
                 with contextlib.suppress(EngineFailed):  # a timeout proves no damage, and is raised
@@ -970,6 +974,8 @@ class TaskStepExecutor:
                 await self._damaged.abandon(container, container.damage)
                 return
             await self._save_before_removal(container)
+            if is_last and await self._context.replaced.keep(container):
+                return
         self._doomed_ids.add(container.container_id)  # a failed removal leaves it dead
         await self._runtime.remove(container.container_id)
         self._doomed_ids.discard(container.container_id)

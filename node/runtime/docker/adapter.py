@@ -204,6 +204,7 @@ class DockerRuntime:
         self._keepers = VolumeKeepers(self._client)
         self._volume_recreate_lock = asyncio.Lock()  # a volume
         self._kept_container_ids: frozenset[str] = frozenset()
+        self.make_way: Callable[[str], Awaitable[None]] = lambda _: asyncio.sleep(0)
         self._unstarted_container_ids: set[str] = set()  # created here and not started yet
         self._event_hub = EventHub(self._open_events, asyncio.sleep, self._inspect_cache)
         self._puller = ImagePuller(
@@ -411,6 +412,15 @@ class DockerRuntime:
                 return False
             raise InvalidRequest(to_single_line(err.message)) from err
         return True
+
+    async def rename(self, container_id: str, name: str) -> None:
+        """Give a container a name that no other one has."""
+        try:
+            await self._client.call(
+                "POST", f"/containers/{container_id}/rename", query={"name": name}
+            )
+        except EngineApiError as err:
+            raise FailedPrecondition(to_single_line(err.message)) from err
 
     async def remove(self, container_id: str) -> None:
         """Remove a container, killing it if it runs, and its anonymous volumes unless labelled."""
@@ -895,6 +905,7 @@ class DockerRuntime:
 
     async def remove_engine_volume(self, name: str) -> Refused | None:
         """Like `remove_volume`, but data and snapshots in the node's pool stay."""
+        await self.make_way(name)
         async with self._keepers.release(name):
             refused = await self._delete(_get_volume_path(name))
             return refused or await self._delete(_get_volume_path(label_volume_name(name)))

@@ -229,6 +229,7 @@ class Conversions:
             )
 
     async def _check_unused(self, name: str, directory: str) -> None:
+        await self._runtime.make_way(name)  # while the engine can still mount the volume
         await self._engine.check_not_mounted(name, directory)
         for volume in (await self._runtime.list_storage(with_sizes=False)).volumes:
             if volume.name == name and volume.users:

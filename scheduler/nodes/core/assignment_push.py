@@ -49,6 +49,7 @@ from dray.scheduler.planning.reconcile.data.protection import with_default_copie
 from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
 from dray.scheduler.planning.reconcile.listening_ports import with_expected_ports
 from dray.scheduler.planning.rollout import target_revision
+from dray.scheduler.planning.round.replaced_slots import list_replaced_slots
 from dray.scheduler.state.core.revision_files import list_mounted_files
 from dray.scheduler.store.core.kept_records import KeptTask
 from dray.scheduler.store.core.records import ProjectRecord
@@ -73,12 +74,13 @@ class PushCache:
             self._kept_tasks.setdefault(task.node_id, []).append(task)
 
     def add_kept_tasks(self, assignment: Assignment) -> Assignment:
-        """Return an assignment with the tasks whose stopped containers its node is to keep."""
+        """Return an assignment with the tasks and slots whose stopped containers are to stay."""
         tasks = self._kept_tasks.get(assignment.node_id, ())
         return replace(
             assignment,
             kept_task_ids=tuple(sorted(task.task_id for task in tasks)),
             startable_task_ids=tuple(sorted(task.task_id for task in tasks if task.is_startable)),
+            replaced_slots=list_replaced_slots(self.snapshot, assignment.node_id),
         )
 
     def find_revision(self, key: _RevisionKey) -> tuple[ServiceRecord, TaskSpecEntry] | None:

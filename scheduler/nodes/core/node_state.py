@@ -17,6 +17,7 @@ from dray.cluster.node_messages import (
     LoadedRoutes,
     NodeVolume,
     PullProgress,
+    ReplacedContainer,
     TaskLayer,
 )
 from dray.cluster.port_reports import ServicePorts
@@ -59,6 +60,7 @@ class NodeState:
     faults: tuple[Fault, ...] = ()
     damaged_objects: tuple[DamagedObject, ...] = ()
     conflicts: tuple[ContainerConflict, ...] = ()
+    replaced_containers: tuple[ReplacedContainer, ...] = ()
     started_kept_tasks: tuple[TaskId, ...] = ()
     overloaded_until_s: float = -math.inf  # infinite while it reports that fault
     clone_fault: Fault | None = None
@@ -129,6 +131,7 @@ class NodeState:
                 busy_ports=self.busy_ports,
                 damaged_objects=self.damaged_objects,
                 conflicts=self.conflicts,
+                replaced_containers=self.replaced_containers,
                 started_kept_tasks=self.started_kept_tasks,
                 entry=self.entry,
                 floating=self.floating,

@@ -608,9 +608,10 @@ class Observations:
     def _apply_faults(
         self, node: NodeState, message: FaultReport, now_s: float, now_unix_s: PlannerTime
     ) -> bool:
-        has_changed = FaultReport(node.faults, node.damaged_objects, node.conflicts) != message
+        known = (node.faults, node.damaged_objects, node.conflicts, node.replaced_containers)
+        has_changed = FaultReport(*known) != message
         node.faults, node.damaged_objects = message.faults, message.damaged_objects
-        node.conflicts = message.conflicts
+        node.conflicts, node.replaced_containers = message.conflicts, message.replaced_containers
         kinds = {fault.kind for fault in message.faults}
         since_unix_s = node.engine_down_since_unix_s or now_unix_s
         node.engine_down_since_unix_s = since_unix_s if FaultKind.DOCKER_AWAY in kinds else NO_TIME

@@ -22,7 +22,7 @@ from dray.scheduler.planning.placement.columns.request import ColocationGroup
 from dray.scheduler.planning.reason_text import describe
 from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile.node_checks import NodeNeed
-from dray.scheduler.store.core.kept_records import KeptTask
+from dray.scheduler.store.core.kept_records import KeptTask, ReplacedSlots
 from dray.scheduler.store.core.planner_time import PlannerTime
 from dray.scheduler.store.core.records import (
     CronVerdict,
@@ -174,6 +174,7 @@ Verdict: TypeAlias = (
     | KeptTask
     | NodeVerdict
     | PortsVerdict
+    | ReplacedSlots
     | RolloutVerdict
     | RunVerdict
     | VolumePin

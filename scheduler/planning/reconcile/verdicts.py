@@ -21,7 +21,7 @@ from dray.scheduler.planning.reconcile.actions import (
 )
 from dray.scheduler.planning.reconcile.data.anonymous_pins import list_obsolete_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
-from dray.scheduler.store.core.kept_records import KeptTask
+from dray.scheduler.store.core.kept_records import KeptTask, ReplacedSlots
 from dray.scheduler.store.core.keys import (
     assignment_key,
     cron_key,
@@ -31,6 +31,7 @@ from dray.scheduler.store.core.keys import (
     listeners_key,
     node_verdict_key,
     project_key,
+    replaced_slots_key,
     rollout_key,
     run_key,
     service_key,
@@ -90,6 +91,8 @@ def _store_key_of_verdict(verdict: Verdict) -> str:
             return node_verdict_key(verdict.node_id)
         case PortsVerdict():
             return listeners_key(verdict.service)
+        case ReplacedSlots():
+            return replaced_slots_key(verdict.node_id)
         case RolloutVerdict():
             return rollout_key(verdict.service)
         case RunVerdict():

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, assert_never
 
-from dray.cluster.changed_files import describe_discarded_files
 from dray.cluster.hooks import PRE_STOP_EVENT_REASON
-from dray.cluster.node_messages import TaskLayer
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
     EventKind,
@@ -133,9 +131,6 @@ def task_action_events(
         for need, check in checks.items()
         if isinstance(need, RoleNeed) and isinstance(check, RoleCheck)
     }
-    changed_files = {
-        c.task_id: c.changed_files for c in checks.values() if isinstance(c, TaskLayer)
-    }
     for step in done:
         yield from _list_hook_failures(round_plan, step)
         added = next((edit.node_id for edit in step.edits if isinstance(edit, AddTaskEdit)), None)
@@ -173,10 +168,6 @@ def task_action_events(
             fields = ((NODE_CHOICE_FIELD, choice.name.lower()), *fields)
         message += f": {_PLAIN_REASONS.get(action.reason, reason)}"
         yield EventDraft(EventKind.TASK, EventLevel.INFO, subject, message, reason, fields)
-        move = action.next_move if isinstance(action, StopTask) else action
-        if isinstance(move, MoveTask) and (files := changed_files.get(move.old_task_id)):
-            for message in describe_discarded_files([(subject, files)]):
-                yield EventDraft(EventKind.TASK, EventLevel.WARNING, subject, message, "files lost")
         if task_id and (failure := role_failures.get(task_id)):
             message = f"{subject} was stopped although {failure}"
             yield EventDraft(

@@ -1,4 +1,4 @@
-"""Defines the stored record of a stopped task whose container is kept."""
+"""Defines the stored records of the stopped containers that nodes keep."""
 
 from __future__ import annotations
 
@@ -38,3 +38,23 @@ class KeptTask:
     def to_assignment(self) -> TaskAssignment:
         """Return it as its node had it, but without an epoch."""
         return TaskAssignment(self.task_id, self.slot, self.service_revision, Epoch(0, 0))
+
+
+@dataclass(frozen=True, slots=True)
+class ReplacedSlot:
+    """A slot whose task has left a node without a deployment.
+
+    Attributes:
+        service_revision: The newest revision of its service at that time.
+    """
+
+    slot: SlotKey
+    service_revision: ServiceRevision
+
+
+@dataclass(frozen=True, slots=True)
+class ReplacedSlots:
+    """The slots whose replaced containers a node keeps until their services are next deployed."""
+
+    node_id: NodeId
+    slots: tuple[ReplacedSlot, ...] = ()

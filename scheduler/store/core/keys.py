@@ -29,7 +29,7 @@ from dray.scheduler.store.core import records
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.dns_records import DnsZoneRecord, DnsZoneStatus
 from dray.scheduler.store.core.image_records import TagPinsRecord
-from dray.scheduler.store.core.kept_records import KeptTask
+from dray.scheduler.store.core.kept_records import KeptTask, ReplacedSlots
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
 from dray.scheduler.store.core.volume_records import (
@@ -132,6 +132,7 @@ class KeyKind(enum.Enum):
     ASSIGNMENT = "assignments", 1, Assignment, "assignments"
     JOB = "status/jobs", 3, records.JobVerdict, "job_verdicts", _parse_slot
     KEPT_TASK = "status/kept", 3, KeptTask, "kept_tasks", _parse_slot
+    REPLACED_SLOTS = "status/replaced", 1, ReplacedSlots, "replaced_slots"
     VOLUME = "status/volumes", 2, records.VolumePin, "volume_pins", VolumeKey
     DATABASE = "status/databases", 3, DatabasePin, "database_pins", _parse_slot
     ROLLOUT = "status/rollouts", 2, records.RolloutVerdict, "rollouts", ServiceKey
@@ -371,6 +372,11 @@ def volume_key(project: str, volume: str) -> str:
 def rollout_key(service: ServiceKey) -> str:
     """Return the key of a service's `RolloutVerdict`."""
     return _build_key(KeyKind.ROLLOUT, (service.project, service.service))
+
+
+def replaced_slots_key(node_id: NodeId) -> str:
+    """Return the key of a node's `ReplacedSlots`."""
+    return _build_key(KeyKind.REPLACED_SLOTS, (node_id,))
 
 
 def node_verdict_key(node_id: NodeId) -> str:

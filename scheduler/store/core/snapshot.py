@@ -29,7 +29,7 @@ from dray.model import (
 from dray.names import NodeId, SchedulerId
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.dns_records import DnsZoneRecord, DnsZoneStatus
-from dray.scheduler.store.core.kept_records import KeptTask
+from dray.scheduler.store.core.kept_records import KeptTask, ReplacedSlots
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
     CronVerdict,
@@ -116,6 +116,7 @@ class Snapshot:
         usage: The measured history of services.
         port_verdicts: What the tasks of services were seen to listen on.
         kept_tasks: The stopped tasks whose containers their nodes keep.
+        replaced_slots: The slots whose replaced containers each node keeps, if they have files.
         database_pins: The nodes of databases in containers, or in anonymous volumes.
         drains: The slots that each drained node had, and that were not failing; see `drain_key`.
         cron_verdicts: The progress of jobs' schedules.
@@ -214,6 +215,7 @@ class Snapshot:
     kept_tasks: Mapping[SlotKey, KeptTask] = field(default_factory=dict)
     database_pins: Mapping[SlotKey, DatabasePin] = field(default_factory=dict)
     tag_pins: Mapping[str, tuple[TagPin, ...]] = field(default_factory=dict)
+    replaced_slots: Mapping[NodeId, ReplacedSlots] = field(default_factory=dict)
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
     protection: ProtectionRecord | None = None

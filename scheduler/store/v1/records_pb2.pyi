@@ -1240,6 +1240,62 @@ class KeptTask(_message.Message):
 Global___KeptTask: _TypeAlias = KeptTask  # noqa: Y015
 
 @_typing.final
+class ReplacedSlot(_message.Message):
+    """A slot whose task has left a node without a deployment."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SLOT_FIELD_NUMBER: _builtins.int
+    SERVICE_REVISION_FIELD_NUMBER: _builtins.int
+    service_revision: _builtins.int
+    """The newest revision of its service at that time."""
+    @_builtins.property
+    def slot(self) -> _state_pb2.SlotKey:
+        """The slot."""
+
+    def __init__(
+        self,
+        *,
+        slot: _state_pb2.SlotKey | None = ...,
+        service_revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["slot", b"slot"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["service_revision", b"service_revision", "slot", b"slot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplacedSlot: _TypeAlias = ReplacedSlot  # noqa: Y015
+
+@_typing.final
+class ReplacedSlots(_message.Message):
+    """The slots whose replaced containers a node keeps until their services are next deployed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    SLOTS_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.bytes
+    """The node."""
+    @_builtins.property
+    def slots(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplacedSlot]:
+        """The slots, sorted, each once."""
+
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.bytes = ...,
+        slots: _abc.Iterable[Global___ReplacedSlot] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "slots", b"slots"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplacedSlots: _TypeAlias = ReplacedSlots  # noqa: Y015
+
+@_typing.final
 class VolumeCopy(_message.Message):
     """A copy of a volume that another one has replaced."""
 

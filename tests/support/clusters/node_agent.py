@@ -165,12 +165,15 @@ class Rig:
         epoch: Epoch = EPOCH,
         kept: tuple[TaskId, ...] = (),
         startable: tuple[TaskId, ...] = (),
+        replaced: tuple[SlotKey, ...] = (),
     ) -> RejectedAssignment | None:
         """Tell the agent what to run."""
         self.revision += 1
         specs = entries or (an_entry(),)
         revision = StoreRevision(self.revision)
-        assignment = Assignment(CLUSTER, NODE, epoch, revision, tasks, specs, kept, startable)
+        assignment = Assignment(
+            CLUSTER, NODE, epoch, revision, tasks, specs, kept, startable, replaced
+        )
         return await self.agent.apply_assignment(assignment, [parts or ProjectParts("shop")])
 
     def report(self, number: int = 1) -> AttemptReport | None:

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import io
 import posixpath
 import tarfile
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from pathlib import PurePosixPath
 from typing import Final
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, NotFound, Unavailable
@@ -156,6 +158,7 @@ class FakeRuntime:
         self._is_closed = False
         self._kept_ids: frozenset[str] = frozenset()
         self.failures = EngineFailures()
+        self.make_way = lambda _: asyncio.sleep(0)
 
     async def _get_engine(self) -> FakeEngine:
         """Return the engine, or raise if it is unreachable; yields to other tasks."""
@@ -280,6 +283,11 @@ class FakeRuntime:
         container = await self._find(container_id)
         if container is not None:
             self._engine.remove(container)
+
+    async def rename(self, container_id: str, name: str) -> None:
+        """Give a container a name that no other one has."""
+        container = await self._find(container_id)
+        container.request = dataclasses.replace(container.request, name=name)
 
     async def wait(
         self, container_id: str, process_ended: Callable[[], None] = lambda: None
@@ -699,7 +707,9 @@ class FakeRuntime:
 
     async def list_changed_paths(self, container_id: str) -> tuple[str, ...]:
         """Return what a container has added or modified outside its mounts; this may be slow."""
-        return tuple(await self._files(container_id))
+        files = [path for path, data in (await self._files(container_id)).items() if data]
+        parents = {str(parent) for path in files for parent in PurePosixPath(path).parents[:-1]}
+        return (*sorted(parents), *files)
 
     async def list_compose_containers(self, project: str) -> tuple[str, ...]:
         """Return the ids of a `docker compose` project's containers, running or not."""
@@ -720,6 +730,7 @@ class FakeRuntime:
 
     async def remove_volume(self, name: str) -> Refused | None:
         """Remove a volume with its data; refused while a container mounts it."""
+        await self.make_way(name)
         engine = await self._get_engine()
         if engine.users(name):
             return Refused(RefusalKind.OTHER, f"remove {name}: volume is in use", retryable=True)

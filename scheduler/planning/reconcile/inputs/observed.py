@@ -11,6 +11,7 @@ from dray.cluster.node_messages import (
     KeptVolumeReport,
     LoadedRoutes,
     NodeVolume,
+    ReplacedContainer,
     TaskLayer,
 )
 from dray.cluster.port_reports import ServicePorts
@@ -133,6 +134,7 @@ class NodeObservation:
     floating: FloatingReport | None = None
     damaged_objects: tuple[DamagedObject, ...] = ()
     conflicts: tuple[ContainerConflict, ...] = ()
+    replaced_containers: tuple[ReplacedContainer, ...] = ()
     started_kept_tasks: tuple[TaskId, ...] = ()
 
     @property

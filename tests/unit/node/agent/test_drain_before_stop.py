@@ -21,6 +21,7 @@ from dray.node.agent.null_adapters import SingleDockerNetwork
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.agent.tasks.damaged_containers import DamagedContainers
 from dray.node.agent.tasks.images import PlatformChecker
+from dray.node.agent.tasks.replaced_containers import ReplacedContainers
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.core.running_requests import TcpConnection
 from dray.node.runtime.interface import ContainerNetwork, ContainerState, CreateResult
@@ -110,6 +111,7 @@ async def stopped_after_s(
     around = TaskContext(clock, has_others=has_others, busy_until_s=clock.monotonic_s() + busy_s)
     around.is_blind = is_blind
     around.damaged = DamagedContainers(runtime, folder, clock, Mock())
+    around.replaced = ReplacedContainers(runtime, Mock(), folder, tuple, Mock())
     contents = ContentFileStore(Contents(), folder, folder / "run")
     platforms = PlatformChecker(runtime, lambda: None)
     steps = TaskStepExecutor(

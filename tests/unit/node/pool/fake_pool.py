@@ -79,6 +79,9 @@ class Engine:
             request.name, labels=request.labels, options=request.driver_opts
         )
 
+    async def make_way(self, name):
+        """Do nothing: the fake has no replaced containers."""
+
     async def remove_engine_volume(self, name):
         """Remove a volume, with the data of a plain one."""
         self._take_step()

@@ -28,6 +28,7 @@ from dray.node.agent.core.container_request import AttemptSpec, build_container_
 from dray.node.agent.core.stop_gate import StopCause, decide_stop
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.damaged_containers import DamagedContainers
+from dray.node.agent.tasks.replaced_containers import ReplacedContainers
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.runtime.interface import ContainerNetwork, ContainerState
 from dray.node.volumes.journals import core, files, records
@@ -284,6 +285,7 @@ async def test_a_task_does_not_start_end_or_lose_its_container_before_the_recove
     runtime = FakeRuntime(FakeEngine(clock.unix_s, images=[IMAGE]))
     others.fill_erased_secrets = lambda _: contextlib.nullcontext([])
     others.damaged = DamagedContainers(runtime, tmp_path, clock, Mock())
+    others.replaced = ReplacedContainers(runtime, Mock(), tmp_path, tuple, Mock())
     steps = TaskStepExecutor(
         runtime, others, others, others, clock, Mock(), others, others, journals=journals
     )

@@ -64,6 +64,7 @@ def store_remains(view):
     view = with_state(
         view,
         anonymous_paths=state.anonymous_paths,
+        cache_paths=state.cache_paths,
         has_host_outlived_daemon=state.has_host_outlived_daemon,
     )
     return with_node(

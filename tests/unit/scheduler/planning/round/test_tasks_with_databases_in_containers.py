@@ -14,10 +14,8 @@ from dray.scheduler.features.volumes.core.inventory.layer_findings import list_l
 from dray.scheduler.leader.node_checks import query_layer
 from dray.scheduler.planning.rebalance.moves import unmovable_services
 from dray.scheduler.planning.reconcile.node_checks import LayerNeed
-from dray.scheduler.planning.round.events import task_action_events
 from dray.scheduler.store.core.records import MovesRecord, MovesRun, TaskMove
 from dray.views import RebalanceGoal
-from dray.views.changed_files import ChangedFiles
 from tests.support.builders import a_key, node_id, task_id
 from tests.support.fakes.present_images import confirm_all
 from tests.unit.scheduler.planning.round.in_memory_leader import ROOM, Leader, asking
@@ -112,21 +110,6 @@ def test_a_task_stays_until_its_node_has_found_no_database(make):
     assert cluster.is_untouched()
     cluster.run(databases=())
     assert cluster.task not in cluster.tasks()
-
-
-@pytest.mark.parametrize("make", [drain, drain_singleton, isolate, relieve])
-def test_the_event_of_a_move_names_the_files_that_it_discards(make):
-    """No command has shown them if dray has begun the move by itself."""
-    cluster, messages = make(), set()
-    files = ChangedFiles(count=1, paths=("/www/plugin.php",))
-    for _ in range(5):
-        planned = cluster.round()
-        messages |= {event.message for event in task_action_events(planned, planned.steps)}
-        for need, check in confirm_all(planned.node_needs).items():
-            is_layer = isinstance(check, TaskLayer)
-            cluster.checks[need] = replace(check, changed_files=files) if is_layer else check
-    text = "replacing shop/web.1 discards 1 changed file outside the mounts: /www/plugin.php"
-    assert text in messages
 
 
 @each_move
