@@ -18,7 +18,6 @@ from dray.cli.base.arguments import (
     add_template_flag,
     parse_duration_s,
     parse_past_time,
-    parse_scale_argument,
 )
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
@@ -41,7 +40,7 @@ WAIT_TIMEOUT_S: Final = 1_800.0
 # The commands that are dray's own, with the flags that `_adapt_flags` changes.
 _SHARED_COMMANDS: Final = (
     *("build", "config", "cp", "create", "down", "exec", "kill", "logs", "port", "pull", "push"),
-    *("restart", "rm", "run", "start", "stats", "stop", "up", "volumes", "wait", "watch"),
+    *("restart", "rm", "run", "scale", "start", "stats", "stop", "up", "volumes", "wait", "watch"),
 )
 # The functions in `dray.cli.workflows.listings` that print Compose's lists.
 _LISTINGS: Final = {
@@ -51,7 +50,7 @@ _LISTINGS: Final = {
     "ps": ("containers", "print_containers"),
     "top": ("resources", "print_processes"),
 }
-_COMMANDS: Final = sorted((*_SHARED_COMMANDS, *_LISTINGS, "scale", "version"))
+_COMMANDS: Final = sorted((*_SHARED_COMMANDS, *_LISTINGS, "version"))
 # Compose accepts these flags, which have no effect on BuildKit or on a cluster.
 _IGNORED_SWITCHES: Final = {
     "build": ("--parallel", "--compress", "--force-rm", "--no-rm"),
@@ -72,7 +71,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--dry-run",
         dest="is_dry_run",
         action="store_true",
-        help="preview `up`, `create` or `pull`; other commands refuse it",
+        help="preview `up`, `create`, `scale` or `pull`; other commands refuse it",
     )
     parser.add_argument(
         "--all-resources", action="store_true", help="with `config`, keep unused resources"
@@ -147,10 +146,7 @@ def _find_function(verb: str) -> _Command:
         return cast("_Command", getattr(listings, name))
     own = {
         "build": _build,
-        "create": _create,
         "run": _run_service,
-        "scale": _scale,
-        "up": _up,
         "version": _print_version,
     }
     return own.get(verb) or cast("_Command", import_command(verb).run)
@@ -166,7 +162,7 @@ def build_command_parser(verb: str) -> argparse.ArgumentParser:
         add_service_arguments(parser)
         _adapt_flags(verb, parser)
     else:
-        import_command("up" if verb == "scale" else verb).add_arguments(parser)
+        import_command(verb).add_arguments(parser)
         _adapt_flags(verb, parser)
     return parser
 
@@ -221,12 +217,6 @@ def _adapt_flags(verb: str, parser: argparse.ArgumentParser) -> None:
             parser.epilog = None
 
 
-def _translate_pull(args: argparse.Namespace) -> None:
-    # Nodes always pull an image that they lack, so `never` can only keep the deployed ones.
-    args.build |= args.pull == "build"
-    args.pull = {"never": "missing", "policy": "", "build": ""}.get(args.pull, args.pull)
-
-
 def _build(args: argparse.Namespace, context: Context) -> int:
     args.quiet |= context.settings.progress == "quiet"
     if args.builder:
@@ -235,30 +225,6 @@ def _build(args: argparse.Namespace, context: Context) -> int:
         context = Context(settings, context.out, context.err)
     status: int = import_command("build").run(args, context)
     return status
-
-
-def _create(args: argparse.Namespace, context: Context) -> int:
-    _translate_pull(args)
-    status: int = import_command("create").run(args, context)
-    return status
-
-
-def _up(args: argparse.Namespace, context: Context) -> int:
-    _translate_pull(args)
-    status: int = import_command("up").run(args, context)
-    return status
-
-
-def _scale(args: argparse.Namespace, context: Context) -> int:
-    """Apply the file with other numbers of replicas."""
-    try:
-        args.scales = [parse_scale_argument(text) for text in args.services]
-    except argparse.ArgumentTypeError as error:
-        raise UsageError(str(error)) from error
-    if not args.scales:
-        raise UsageError("no service was given", hint="write SERVICE=REPLICAS")
-    args.services, args.detach = [name for name, _ in args.scales], True
-    return _up(args, context)
 
 
 def _run_service(args: argparse.Namespace, context: Context) -> int:

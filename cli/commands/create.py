@@ -21,7 +21,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add_compose_flags(parser)
     text = "as for `dray up`"
-    parser.add_argument("--pull", default="", metavar="always|missing", help=text)
+    parser.add_argument("--pull", default="", metavar="always|missing|never", help=text)
     parser.add_argument(
         "--scale",
         dest="scales",
@@ -42,7 +42,4 @@ def run(args: argparse.Namespace, context: Context) -> int:
     """Do what `dray up --no-start` does, which has more flags."""
     from dray.cli.commands import up
 
-    parser = argparse.ArgumentParser()
-    up.add_arguments(parser)
-    others = vars(parser.parse_args([]))
-    return up.run(argparse.Namespace(**(others | vars(args) | {"no_start": True})), context)
+    return up.run_with_defaults(args, context, no_start=True)

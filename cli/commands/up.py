@@ -86,9 +86,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         nargs="?",
         const="always",
         default="",
-        metavar="always|missing",
+        metavar="always|missing|never",
         help="resolve tags again, and update services whose image has changed; "
-        "`missing` keeps the deployed images whatever `pull_policy` says",
+        "`missing` keeps the deployed images whatever `pull_policy` says, "
+        "and `never` also fails if no node has an image",
     )
     parser.add_argument(
         "--dry-run", action="store_true", help="show what would change, without changing anything"
@@ -99,7 +100,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     for flag, text in (
         ("--force-recreate", "replace the tasks of the named services, or of all, even unchanged"),
         ("--always-recreate-deps", "replace the tasks of the named services' dependencies"),
-        ("--no-recreate", "only create and scale services; deployed ones keep their settings"),
+        ("--no-recreate", "deployed services keep their settings, unless --scale adds replicas"),
         ("--no-start", "deploy the services that do not run yet as stopped ones"),
         ("-V --renew-anon-volumes", "replace the tasks, and delete their anonymous volumes first"),
         ("--no-compare", "this once, accept a release whose requests fail or hang, but no crash"),
@@ -186,14 +187,19 @@ def run(args: argparse.Namespace, context: Context) -> int:
     return watch_files(args, context, project, rules, _deploy)
 
 
+def run_with_defaults(args: argparse.Namespace, context: Context, **flags: object) -> int:
+    """Run `up` for another command, whose `args` lack some of its flags."""
+    parser = argparse.ArgumentParser()
+    add_arguments(parser)
+    return run(argparse.Namespace(**(vars(parser.parse_args([])) | vars(args) | flags)), context)
+
+
 def _normalize_pull_flag(args: argparse.Namespace) -> None:
     """Treat a word after --pull that is not a policy as a service, as in `up --pull web`."""
     pull = getattr(args, "pull", "")
-    if pull in ("never", "build", "policy"):
-        raise UsageError(
-            f"--pull is `always` or `missing`, not `{pull}`", hint="set `pull_policy` in the file"
-        )
-    if pull not in ("", "always", "missing"):
+    if pull in ("build", "policy"):  # Compose takes these too
+        args.build, pull = args.build or pull == "build", ""
+    if pull not in ("", "always", "missing", "never"):
         args.services, pull = [pull, *args.services], "always"
     args.pull = pull
 

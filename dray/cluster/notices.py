@@ -140,11 +140,6 @@ class NoticeKind(enum.Enum):
         "containers have addresses in {cause}, not in Docker's 172.16.0.0/12; to trust them, add "
         "{cause} to the ranges of {names}",
     )
-    EMPTY_COMMAND = _Style(
-        Importance.ADVICE,
-        "the empty command of {names} clears that of the image, which `docker compose` would run; "
-        "to run it, remove `command`",
-    )
     READ_ONLY_FILE = _Style(
         Importance.ADVICE, "{names}: each is mounted read-only, whatever its mode; edit a copy"
     )

@@ -33,7 +33,7 @@ class ComposeClient(Client):
         no_deps: bool = False,
         scale: Mapping[str, int] | None = None,
         build: bool | None = None,
-        pull: Literal["always", "missing"] | None = None,
+        pull: Literal["always", "missing", "never"] | None = None,
         remove_orphans: bool = False,
         force_recreate: bool = False,
         allow_ignored: bool = False,
@@ -56,7 +56,8 @@ class ComposeClient(Client):
             services: Only these services and their dependencies.
             scale: Replicas by service, instead of the file's.
             build: True: build all images; False: none; None: the missing ones.
-            pull: "always" resolves tags again; "missing" keeps pinned images.
+            pull: "always" resolves tags again; "missing" keeps pinned images; "never" also fails
+                if no node has an image.
             remove_orphans: Remove services that are not in the files.
             force_recreate: Also replace tasks that have not changed.
             allow_ignored: Deploy although some keys have no effect.

@@ -46,7 +46,6 @@ def _check_services(
         *_check_proxy(services, environment),
         *_check_file_modes(services, loaded),
         *_check_discovery(services, loaded),
-        *_check_empty_commands(services),
         *_check_compose_labels(services, loaded),
         *check_host_assumptions(services, loaded.project),
         *_check_local_images(services, loaded),
@@ -77,17 +76,6 @@ def _check_proxy(
             "containers do not get the proxies of Docker's config.json; "
             "if they need them, set http_proxy, https_proxy and no_proxy under `environment`",
         )
-
-
-def _check_empty_commands(services: Sequence[ServiceSpec]) -> Iterator[Notice]:
-    for service in services:
-        if service.task.container.command == () and service.task.container.entrypoint is None:
-            yield Notice(
-                NoticeKind.EMPTY_COMMAND,
-                service.name,
-                f"the empty command of {service.name} clears its image's, which `docker compose` "
-                "would run; to run it, remove `command`",
-            )
 
 
 def _check_local_images(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[Notice]:

@@ -81,6 +81,7 @@ from dray.model import ProjectSource, ProjectSpec, ServiceModeKind, ServiceSpec
 from dray.names import pre_start_name
 from dray.utils.concurrency import run_both
 from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange
+lazy from dray.deploy.images.present_images import check_images_are_present
 lazy from dray.deploy.images.previous_images import keep_images
 
 if TYPE_CHECKING:
@@ -212,7 +213,7 @@ class Deployment:
             from dray.deploy.images.building import fetch_targets
             from dray.deploy.images.published import skip_published_builds
 
-            if not self._options.build and not self._options.no_build:
+            if not (self._options.build or self._options.no_build or self._options.pull == "never"):
                 self.loaded = await skip_published_builds(
                     client, self._output, self.loaded, self._deployed, self._environment
                 )
@@ -250,9 +251,9 @@ class Deployment:
 
     async def _find_rebuilds(self, client: Client) -> list[Rebuild]:
         """Return the services whose tag was built anew on their node."""
-        if self._deployed is None or self._options.no_recreate:
+        if self._deployed is None:
             return []
-        names = self._selected_services
+        names = self._list_scaled_up() if self._options.no_recreate else self._selected_services
         services = (spec for spec in self.loaded.project.services if spec.name in names)
 
         async def find_own_node() -> str:
@@ -466,27 +467,32 @@ class Deployment:
         self, client: Client, stored: Mapping[str, ServiceSpec], credentials: Mapping[str, bytes]
     ) -> ProjectSpec:
         """Return the project with the images that its tags mean."""
-        options, project = self._options, self.loaded.project
-        has_tags = any(map(follows_tag, project.services))
-        pins = await fetch_tag_pins(client, project.name) if has_tags else ()
-        if options.no_recreate:  # a pull goes on waiting for the deployed services
-            kept = stored.keys() - self._list_scaled_up()
-            pins = tuple(pin for pin in pins if pin.service not in kept)
+        pull, whole = self._options.pull, self.loaded.project
+        # These keep their stored images, and a pull goes on waiting for them.
+        kept = stored.keys() - self._list_scaled_up() if self._options.no_recreate else ()
+        services = tuple(spec for spec in whole.services if spec.name not in kept)
+        pins = await fetch_tag_pins(client, whole.name) if any(map(follows_tag, services)) else ()
         project = await pin_images(
             client,
-            project,
+            dataclasses.replace(whole, services=services),
             credentials,
             lambda notice: self.notices.add([notice]),
-            pull="missing" if options.no_recreate else options.pull,
+            pull="missing" if pull == "never" else pull,
             recreated=self._recreated,
             stored=stored,
             tag_pins=pins,
         )
         tags = ProjectTags(pins, stored)
-        if not options.no_recreate and options.pull != "always":
+        if pull != "always":
             project = await follow_docker_pulls(client, project, tags, credentials, self.notices)
+        if pull == "never":
+            built = {build.service for build in self._declared_builds}
+            unbuilt = (spec for spec in project.services if spec.name not in built)
+            await check_images_are_present(client, project.name, unbuilt, stored)
         self._moved_tags = tags.find_moved_tags(project.services) if pins else {}
-        return project
+        pinned = {spec.name: spec for spec in project.services}
+        services = tuple(pinned.get(spec.name, spec) for spec in whole.services)
+        return dataclasses.replace(whole, services=services)
 
     async def _store_moved_tags(self, client: Client) -> None:
         """Store the new meanings that no revision records, as for a run or an unchanged service."""

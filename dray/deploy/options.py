@@ -51,8 +51,8 @@ class DeployOptions:
             raise UsageError(
                 "--no-recreate cannot be combined with --force-recreate or --always-recreate-deps"
             )
-        if self.pull not in ("", "always", "missing"):
-            raise UsageError(f"pull is `always` or `missing`, not `{self.pull}`")
+        if self.pull not in ("", "always", "missing", "never"):
+            raise UsageError(f"pull is `always`, `missing` or `never`, not `{self.pull}`")
         if not self.timeout_s >= 0:
             raise UsageError(f"the timeout cannot be {self.timeout_s}")
 

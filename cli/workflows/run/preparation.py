@@ -98,7 +98,7 @@ def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
 
     project, _, name = args.target.rpartition("/")
     selection = replace(select_files(args), project_name=project or args.project_name)
-    pull = args.pull if args.pull in ("always", "missing") else ""
+    pull = args.pull if args.pull in ("always", "missing", "never") else ""
     options = DeployOptions(
         services=(name,),
         no_deps=args.no_deps,

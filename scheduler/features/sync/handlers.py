@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -12,12 +13,14 @@ from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto, refuse_unknown_fields, to_bytes
 from dray.deploy.images.prepull import PULL_FAILURE_HINT
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
+from dray.model import EventKind, EventLevel
 from dray.names import RequestId, check_project_name, id_bytes
 from dray.scheduler.access.core.permissions import Right, Rule
 from dray.scheduler.application.feature import Application, Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
 from dray.scheduler.features.projects.compose.deployer import ComposeDeployer
 from dray.scheduler.features.sync.core import changes
@@ -33,6 +36,7 @@ from dray.scheduler.features.sync.core.status import describe_syncs
 from dray.scheduler.features.sync.core.tree import CommitFiles
 from dray.scheduler.features.sync.git import check_programs
 from dray.scheduler.state.environment import HandlerResult
+from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ListSyncsResponse, SyncCredentials, SyncSpec
@@ -41,6 +45,8 @@ _CREDENTIALS_BYTES_MAX: Final = 65_536
 _SALT_BYTES: Final = 16
 _LOAD_RETRIES_MAX: Final = 60  # one push can start more syncs than the loader queues
 _LOAD_RETRY_INTERVAL_S: Final = 1.0
+_EVENT_ATTEMPTS_MAX: Final = 10
+_EVENT_RETRY_INTERVAL_S: Final = 0.2
 
 
 class SyncHandlers(Handlers):
@@ -173,6 +179,21 @@ class SyncHandlers(Handlers):
                     "with --replace and --registry-auth"
                 )
             raise
+        await self._report_dropped_restarts(release, loaded.dropped_restarts)
+
+    async def _report_dropped_restarts(self, release: Release, notes: Sequence[str]) -> None:
+        """Store the notes as events, since no user watches a sync's deployment."""
+        environment, project = self.environment, release.sync.project
+        events = [
+            EventDraft(EventKind.PROJECT, EventLevel.WARNING, project, note, "restart dropped")
+            for note in notes
+        ]
+        for _ in range(_EVENT_ATTEMPTS_MAX if events else 0):  # the leader's rounds add events too
+            snapshot, now_unix_s = environment.mirror.snapshot, environment.clock.unix_s()
+            store = environment.store
+            if await commit_with_events(store, snapshot, release.fence, now_unix_s, (), events):
+                return
+            await environment.clock.sleep(_EVENT_RETRY_INTERVAL_S)
 
     def _refuse_during_migration(self, sync: SyncRecord, commit: str) -> None:
         if reason := describe_migration_wait(self._states.current(), sync, commit):

@@ -200,6 +200,27 @@ async def test_up_takes_a_docker_pull_on_its_node_or_says_that_it_does_not(tmp_p
         assert (await shop.up(), "is not used" in shop.err) == ([THREE, THREE], True)
 
 
+async def test_pull_never_deploys_only_an_image_that_a_node_has(tmp_path):
+    """Nothing is stored or fetched for one that would have to come from its registry."""
+    other = "example.com/other:1"
+    async with deployed_shop(tmp_path, {"web": SERVICES["web"]}) as shop:
+        assert await shop.up("--pull", "never") == [ONE]
+        shop.registry[other] = THREE
+        await shop.write({"web": {"image": other}})
+        status, _, err = await run_command(shop.made, "up", "-d", "--pull", "never")
+        assert (status, f"no node has {other}" in err) == (1, True)
+        assert (await shop.read_pins(), shop.fetched) == ([ONE], [])
+        shop.node_tags[full_name(f"{other}@{THREE}")] = THREE
+        assert await shop.up("--pull", "never") == [THREE]
+
+
+async def test_no_recreate_gives_the_new_release_only_to_a_service_with_added_replicas(tmp_path):
+    """Scripts deploy with these flags, and must not end on the old image."""
+    async with deployed_shop(tmp_path) as shop:
+        assert await shop.up("--no-recreate", "--pull", "always") == [ONE, ONE]
+        assert await shop.up("--no-recreate", "--pull", "always", "--scale", "web=2") == [TWO, ONE]
+
+
 async def test_the_write_of_tags_is_checked_repeatable_and_bounded(monkeypatch):
     """Of removed projects, the longest unchanged one is forgotten first."""
     monkeypatch.setattr(tag_pins, "REMOVED_PROJECTS_MAX", 2)

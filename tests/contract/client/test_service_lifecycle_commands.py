@@ -28,7 +28,7 @@ PAIR = project_of(
         (["scale web=0", "restart"], [2, 0]),
         (["scale web=0", "start"], [2, 0]),
         (["scale web=0", "start web"], [2, 1]),
-        (["stop", "scale web=3"], [0, 3]),
+        (["stop", "scale web=3"], [2, 3]),
         (["stop", "scale --no-deps web=3"], [0, 3]),
         (["scale db=0", "stop", "start web"], [0, 1]),
     ],

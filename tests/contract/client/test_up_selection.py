@@ -2,7 +2,10 @@
 
 import asyncio
 
-from tests.contract.client.commands import run
+import pytest
+
+from dray.cli.base.exit_status import ExitCode
+from tests.contract.client.commands import run, up
 from tests.contract.client.rig import cluster, with_nodes
 
 FILE = """
@@ -82,3 +85,42 @@ async def test_the_up_that_drops_restart_policies_says_so_once_and_replaces_noth
     printed = capsys.readouterr().err
     assert printed.count("no longer restarted when they exit: app;") == 1
     assert printed.count("no longer retried when they fail: seed;") == 1
+
+
+@pytest.mark.parametrize("spelling", [(), ("compose",)])
+async def test_scale_applies_the_file_only_to_services_that_do_not_run(
+    tmp_path, monkeypatch, spelling
+):
+    """With PROJECT/SERVICE, or with other files than the project's, they start as deployed."""
+    await asyncio.to_thread(monkeypatch.chdir, tmp_path)
+
+    async def scale(*words, variable):
+        text = FILE % {"own": 1, "shared": 1, "variable": variable, "more": ""}
+        for name in ("compose.yaml", "other.yaml"):
+            await asyncio.to_thread((tmp_path / name).write_text, text)
+        assert await run(made, tmp_path, *spelling, "scale", *words) == 0
+        db, web = (await client.get_project("shop")).spec.services
+        return db.task.container.environment[0].value, db.mode.replicas, web.mode.replicas
+
+    async def skip_wait(*_):
+        return ExitCode.CONVERGED
+
+    monkeypatch.setattr("dray.cli.workflows.wait.converged.wait_and_report_outcome", skip_wait)
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        assert await scale("web=2", variable=1) == ("1", 1, 2)
+        assert await scale("db=2", "web=3", variable=2) == ("1", 2, 3)
+        assert await scale("--dry-run", "web=4", variable=2) == ("1", 2, 3)
+        for words in (["shop/web=4"], ["-f", "other.yaml", "web=4"]):
+            await client.scale_services("shop", {"db": 0}, is_stop=True)
+            assert await scale(*words, variable=2) == ("1", 2, 4)
+        await client.scale_services("shop", {"db": 0}, is_stop=True)
+        assert await scale("web=5", variable=2) == ("2", 1, 5)
+
+
+async def test_an_empty_command_runs_that_of_the_image(tmp_path):
+    """Beside an entrypoint it stays as written, so that no container is replaced for it."""
+    async with cluster() as made:
+        for keys, command in (("", None), (", entrypoint: [a]", ())):
+            spec = await up(made, tmp_path, f"{{image: web, command: []{keys}}}")
+            assert spec.services[0].task.container.command == command

@@ -13,7 +13,7 @@ from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.features.projects.compose import deployer
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.records import RolloutVerdict, ScalingVerdict
+from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict, ScalingVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import RolloutState, SyncCredentials, SyncSpec, SyncState
 from tests.contract.client.commands import run_command
@@ -188,6 +188,34 @@ async def test_a_commit_waits_for_a_running_migration(remote, monkeypatch, endin
             rig.made.report(replace(running(task), state=AttemptState.FAILED, exit_code=1))
             rig.made.lead()
         await rig.wait(lambda sync: sync.commit == commit)
+
+
+async def test_a_commit_that_drops_a_restart_policy_says_so_in_one_event(remote):
+    """An earlier release has stored such a policy for a file that had none."""
+    plain = {"deploy": {}, "scale": 0}
+    async with sync_rig(remote) as rig:
+        await rig.add(compose(1, restart="always", **plain))
+        for version in (2, 3):
+            await rig.push(compose(version, **plain))
+        events = [event for batch in rig.snapshot.events.values() for event in batch]
+        (event,) = (event for event in events if event.reason == "restart dropped")
+        assert "no longer restarted when they exit: web;" in event.message
+
+
+async def test_a_new_commit_runs_a_completed_job_again_but_a_poll_does_not(remote):
+    """Its files may be in a directory that the commit has changed."""
+    slot = a_slot(1, "migrate")
+    text = """services:
+      migrate: {image: "app:1", pull_policy: never, deploy: {mode: replicated-job}}
+      web: {image: "app:$TAG", pull_policy: never, scale: 0}
+    """
+    async with sync_rig(remote) as rig:
+        await rig.add({"compose.yaml": text, ".env": "TAG=1"})
+        await rig.made.write(Put(keys.job_key(slot), encode(JobVerdict(slot, 1, 0))))
+        await rig.run()
+        assert rig.snapshot.services[slot.service_key].revision == 1
+        await rig.push({".env": "TAG=2"})
+        assert rig.snapshot.services[slot.service_key].revision == 2
 
 
 async def test_a_failed_pull_suggests_the_registry_auth_flag(remote, monkeypatch):

@@ -103,7 +103,8 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         assert not cluster.tasks("site", "report")
         up = ("up", "--profile", "front", *file, "--format", "json", "db", "web")
         changes = json.loads(cluster.dray(*up, on=host))["services"]
-        assert {change["change"] for change in changes} == {"unchanged"}, changes
+        assert [c["change"] for c in changes].count("unchanged") == 2, changes  # all but the seed
+        assert cluster.dray("exec", "site/db", "grep", "-c", "seeded", "/data/log") == "2\n"
 
         cluster.dray("exec", "site/db", "sh", "-c", "echo later >/anonymous/log")
         _commit_to_journal(site, "the-db", tmp_path / "task.db")

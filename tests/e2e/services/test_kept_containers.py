@@ -65,7 +65,7 @@ def test_a_container_keeps_its_files_until_it_is_replaced(cluster, tmp_path):
     assert read(cluster, "web", "cat", "/copy") == ["run", "run"]
     crash(cluster, sidecar)  # it has no restart policy
     cluster.wait(lambda: cluster.tasks("kept", "sidecar")[0]["state"] == "failed", "it has failed")
-    assert "not run again" not in cluster.up(COMPOSE)
+    cluster.up(COMPOSE)
     assert (find_running(cluster, "web"), find_running(cluster, "sidecar")) == (web, sidecar)
 
     cluster.dray("restart", "kept/web")

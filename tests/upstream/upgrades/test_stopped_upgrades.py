@@ -45,7 +45,7 @@ def test_a_cluster_opens_whole_and_keeps_its_containers(commit, lab_factory, tmp
         cluster.upgrade_stopped()
         cluster.wait(lambda: cluster.json("explain", "shop/web")["is_converged"], "web converges")
         site.check_up_replaces_nothing(before)
-        assert cluster.up(SHOP, "--timeout", "90s").count("unchanged") == 4
+        assert cluster.up(SHOP, "--timeout", "90s").count("unchanged") == 3  # not the job
         assert list_objects(cluster) == objects
         assert list_running(lab) == before
         assert cluster.dray("exec", "shop/data", "cat", "/data/starts").count("\n") == 1

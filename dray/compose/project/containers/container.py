@@ -44,10 +44,14 @@ def default_image_name(project: str, service: str) -> str:
 def convert_container(service: ConfigCursor, project: str) -> ContainerSpec:
     """Return the container of one service."""
     name = service.name
+    entrypoint = service.child("entrypoint").as_optional_strings()
+    command = service.child("command").as_optional_strings()
+    if entrypoint is None:
+        command = command or None  # as under Compose, Docker runs the image's for an empty one
     return ContainerSpec(
         image=_convert_image(service, default_image_name(project, name)),
-        entrypoint=service.child("entrypoint").as_optional_strings(),
-        command=service.child("command").as_optional_strings(),
+        entrypoint=entrypoint,
+        command=command,
         environment=_service_environment(service),
         hostname=service.child("hostname").as_str() or None,
         labels=service.child("labels").as_string_map(),

@@ -70,6 +70,7 @@ class LoadedBundle:
         positions: Where its fields were written, by path: "services.web.ports".
         orphans: The deployed services that the files do not have.
         shipments: The versions of its local directories.
+        dropped_restarts: The warnings that name services which are no longer restarted.
         bundle: Has their files; set after the load.
     """
 
@@ -80,6 +81,7 @@ class LoadedBundle:
     pull: str
     orphans: tuple[str, ...] = ()
     shipments: tuple[Shipment, ...] = ()
+    dropped_restarts: tuple[str, ...] = ()
     bundle: ComposeBundle | None = field(default=None, repr=False)
 
 

@@ -7,11 +7,13 @@ import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from dray.cluster.notices import NoticeKind, format_notices
 from dray.compose import Loaded, Position, Problem, Rejected, SecretResolver, load
 from dray.compose.parse.tree import mark_at
 from dray.compose.stored_secrets import list_other_refusals, use_stored_secrets
 from dray.compose.types import KeyPath
 from dray.deploy.files import FileSelection, build_load_request
+from dray.deploy.notes import list_lifecycle_notices
 from dray.deploy.source import build_source
 from dray.errors import DrayError, InvalidCompose, InvalidRequest, UsageError
 from dray.images import sent_reference
@@ -26,6 +28,7 @@ from dray.scheduler.features.projects.compose.bundle import (
 from dray.scheduler.features.projects.compose.mounts import resolve_bundle_mounts
 
 _POSITION_DEPTH_MAX: Final = 4  # as in services.web.deploy.replicas
+_DROPPED_RESTART_KINDS: Final = (NoticeKind.NO_LONGER_RESTARTED, NoticeKind.NO_LONGER_RETRIED)
 _MESSAGE_LENGTH_MAX: Final = 500
 _PROBLEMS_LISTED_MAX: Final = 20
 
@@ -90,14 +93,18 @@ def convert_bundle(
         for build in loaded.builds
     )
     ignored = (f"ignored: {_format_problem(problem)}" for problem in (*unbuilt, *loaded.ignored))
+    notices = list_lifecycle_notices(deployed, loaded.project, loaded.config)
+    dropped = (notice for notice in notices if notice.kind in _DROPPED_RESTART_KINDS)
+    dropped_restarts = tuple(format_notices(dropped, is_labelled=False))
     return LoadedBundle(
         _keep_built_images(loaded, deployed, bundle.pull),
         build_source(request, files),
-        (*map(_format_problem, (*loaded.warnings, *notes)), *ignored),
+        (*dropped_restarts, *map(_format_problem, (*loaded.warnings, *notes)), *ignored),
         dict(_list_positions(loaded.config, ())),
         bundle.pull,
         loaded.list_orphans(deployed),
         shipments,
+        dropped_restarts,
     )
 
 

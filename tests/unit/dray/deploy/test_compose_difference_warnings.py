@@ -17,8 +17,6 @@ SCALED = {"scale": 2, "configs": [{"source": "c", "mode": "0400"}]}
         ({}, "x", '{"proxies": {"default": {"httpProxy": "x"}}}', "proxies"),
         ({"environment": {"HTTP_PROXY": "x"}}, "x", '{"proxies": {"default": {"a": 1}}}', None),
         ({}, "x", "{", None),
-        ({"command": []}, "x", "", "empty command"),
-        ({"command": [], "entrypoint": ["a"]}, "x", "", None),
         (SCALED, "server-template w 3 web:80", "", "tasks.web"),
         (SCALED, "server-template web 3 tasks.web:80", "", None),
         ({"configs": [{"source": "c"}]}, "x", "", "executable"),
