@@ -331,16 +331,16 @@ async def _renew_volumes(
 
 async def _prepare_foreground(
     args: argparse.Namespace, context: Context, deployment: Deployment, client: Client
-) -> tuple[Foreground | None, Collection[str]]:
-    """Return what follows an attached `up`, and the exited services that get new containers."""
+) -> Foreground | None:
+    """Return what follows an attached `up`."""
     if not args.is_attached:
-        return None, ()
+        return None
     from dray.cli.workflows.foreground.session import Foreground
 
     foreground = Foreground(client, context, args, deployment.loaded)
-    exited = await foreground.prepare()
+    await foreground.prepare()
     deployment.loaded = foreground.adapt(deployment.loaded)
-    return foreground, exited
+    return foreground
 
 
 async def _apply(
@@ -355,13 +355,12 @@ async def _apply(
         from dray.cli.workflows.ingress import auto_enable
 
         needs_proxies = await auto_enable.is_awaiting_host_name(client)
-    foreground, exited = await _prepare_foreground(args, context, deployment, client)
+    foreground = await _prepare_foreground(args, context, deployment, client)
     hooks = await HookWatch.begin(client, project.name) if deployment.has_pre_stop else None
     renew = partial(_renew_volumes, client, context, args, project.name)
     reply = await deployment.apply(
         client,
         expects_proxies=needs_proxies,
-        rerun=exited,
         before_write=renew if args.renew_anon_volumes else None,
     )
     # Imported only now, so that the deployment does not wait for the reporting code.

@@ -331,14 +331,12 @@ class Deployment:
         client: Client,
         *,
         expects_proxies: bool = False,
-        rerun: Collection[str] = (),
         before_write: BeforeWrite | None = None,
     ) -> ApplyProjectResponse:
         """Get the images to the nodes and apply the project, without waiting for its tasks.
 
         Args:
             expects_proxies: The caller enables ingress afterwards, so its absence is no problem.
-            rerun: Services that have exited, and run again in new containers.
             before_write: Gets the services that are recreated, once the nodes have the images and
                 the cluster has accepted a dry run.
         """
@@ -349,7 +347,7 @@ class Deployment:
         self._report_lifecycle(self.loaded.project)
         others = self._list_other_services()
         try:
-            await self._choose_replacements(client, others, rerun)
+            await self._choose_replacements(client, others)
             project, credentials = await self._send_images_and_directories(client)
             response = await self._write_project(client, project, credentials, before_write)
         except DrayError as error:
@@ -443,19 +441,17 @@ class Deployment:
         deployed = self._deployed.services if self._deployed else ()
         return [service for service in deployed if service.name not in affected]
 
-    async def _choose_replacements(
-        self, client: Client, others: Sequence[ServiceSpec], rerun: Collection[str]
-    ) -> None:
+    async def _choose_replacements(self, client: Client, others: Sequence[ServiceSpec]) -> None:
         """Adjust the project to the options that keep or replace containers."""
         if self._deployed is None:
             return
-        project = omit_files_of_others(self.loaded.project, others)
+        project, replaced = omit_files_of_others(self.loaded.project, others), self._recreated
         if self._options.no_recreate:
             project = await _keep_containers(client, project, self._list_scaled_up())
         elif self._directories is not None:
-            rerun = {*rerun, *self._directories.list_outdated_services()}
+            replaced = replaced | self._directories.list_outdated_services()
         if not self._recreates_all:
-            project = force_replacement(project, self._deployed, {*self._recreated, *rerun})
+            project = force_replacement(project, self._deployed, replaced)
         self.loaded = dataclasses.replace(self.loaded, project=project)
 
     def _list_scaled_up(self) -> set[str]:

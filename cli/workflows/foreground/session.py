@@ -21,7 +21,7 @@ from dray.cli.workflows.foreground.exit_mode_overrides import adapt_project
 from dray.cli.workflows.foreground.output import LogPrinter
 from dray.cli.workflows.services.stop import stop_services
 from dray.cli.workflows.wait.exited import ExitPoller, fetch_tasks
-from dray.deploy.rollout.exits import ContainerExit, has_ended, list_ended_services
+from dray.deploy.rollout.exits import ContainerExit, has_ended
 from dray.deploy.waiting import select_awaited_revisions
 from dray.errors import DeployTimedOut, FailedPrecondition
 from dray.machine.systemd_state import is_shutting_down
@@ -57,8 +57,8 @@ class Foreground:
         self._earlier: Sequence[Task] = ()
         self._exits: list[ContainerExit] = []
 
-    async def prepare(self) -> set[str]:
-        """Note the output and exits so far; return the services that have to run again."""
+    async def prepare(self) -> None:
+        """Note the output and exits so far."""
         await self._logs.skip_old_lines()
         self._earlier = await fetch_tasks(self._client, self._project)
         for task in self._earlier:
@@ -67,7 +67,6 @@ class Foreground:
                     f"cannot tell whether {task.slot.service} has exited already: {task.reason}",
                     hint="see `dray status`; nothing was changed",
                 )
-        return list_ended_services(self._earlier)
 
     def adapt(self, loaded: Loaded) -> Loaded:
         """Return the project to apply."""

@@ -47,7 +47,11 @@ class ExitTracker:
     def __init__(self, revisions: Mapping[str, int], earlier: Iterable[Task]) -> None:
         """Track services from these revisions on, except for what has ended in `earlier`."""
         self._revisions = revisions
-        self._ended = {_build_key(task) for task in earlier if task.is_replaced or find_exit(task)}
+        self._earlier: dict[_ContainerKey, list[Task]] = {}
+        for task in earlier:
+            if task.is_replaced or find_exit(task):
+                self._earlier.setdefault(_build_key(task), []).append(task)
+        self._ended: set[_ContainerKey] = set()
         self._last_seen_s: dict[_ContainerKey, float] = {}
 
     def observe(self, tasks: Sequence[Task], now_s: float) -> list[ContainerExit]:
@@ -57,6 +61,8 @@ class ExitTracker:
         for task in sorted(tasks, key=_get_change_time):
             key, report = _build_key(task), task.observed
             if key in self._ended or not (key in self._last_seen_s or self.is_awaited(task)):
+                continue
+            if not all(_is_later_start(task, other) for other in self._earlier.get(key, ())):
                 continue
             if ended := find_exit(task):
                 exits[key] = ended
@@ -116,6 +122,14 @@ def _build_key(task: Task) -> _ContainerKey:
     if task.job_result is not None:
         return task.slot, task.job_result.task_id, task.job_result.attempt
     return task.slot, task.task_id, task.observed.attempt if task.observed else 0
+
+
+def _is_later_start(task: Task, earlier: Task) -> bool:
+    """Return whether a kept container has started anew; its attempts then count from 1 again."""
+    if task.job_result is not None or task.service_revision <= earlier.service_revision:
+        return False
+    now, before = task.observed, earlier.observed
+    return now is None or before is None or now.started_unix_s != before.started_unix_s
 
 
 def _get_change_time(task: Task) -> float:

@@ -71,6 +71,16 @@ def test_each_container_exit_is_reported_once(polls, codes):
     assert [bool(ended.status) for ended in exits] == [code != 0 for code in codes]
 
 
+def test_only_the_new_exit_of_a_container_that_starts_again_counts():
+    """Both runs have the same task and attempt."""
+    old = build_task(0, revision=1)
+    tracker, history = ExitTracker({"web": 2}, [old]), make_history(old)
+    assert not tracker.observe([build_task(0)], 0.0)  # only its revision has changed
+    assert not tracker.observe([history, build_task(started_unix_s=2.0)], 1.0)
+    (ended,) = tracker.observe([history, build_task(3, started_unix_s=2.0)], 2.0)
+    assert ended.code == 3
+
+
 def test_an_exit_from_before_the_command_started_is_ignored():
     """Its service runs again instead, unless it is restarted anyway."""
     earlier = [build_task(0)]
