@@ -111,13 +111,6 @@ def has_ended(task: Task) -> bool:
     return find_exit(task) is not None and not is_restarted
 
 
-def list_ended_services(tasks: Iterable[Task]) -> set[str]:
-    """Return the services whose tasks have all ended."""
-    current = [task for task in tasks if not task.is_replaced]
-    active = {task.slot.service for task in current if not has_ended(task)}
-    return {task.slot.service for task in current} - active
-
-
 def _build_key(task: Task) -> _ContainerKey:
     if task.job_result is not None:
         return task.slot, task.job_result.task_id, task.job_result.attempt

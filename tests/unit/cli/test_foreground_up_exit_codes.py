@@ -12,7 +12,7 @@ from dray.deploy.rollout.exits import (
     UNKNOWN_TIMEOUT_S,
     ContainerExit,
     ExitTracker,
-    list_ended_services,
+    has_ended,
 )
 from dray.model import (
     AttemptReport,
@@ -85,8 +85,8 @@ def test_an_exit_from_before_the_command_started_is_ignored():
     """Its service runs again instead, unless it is restarted anyway."""
     earlier = [build_task(0)]
     assert ExitTracker({"web": 2}, earlier).observe(earlier, 0.0) == []
-    assert list_ended_services(earlier) == {"web"}
-    assert not list_ended_services([build_task(0, next_attempt_unix_s=5.0)])
+    assert has_ended(earlier[0])
+    assert not has_ended(build_task(0, next_attempt_unix_s=5.0))
 
 
 FROM_TESTS = {"code_from": "tests", "on_exit": True}
