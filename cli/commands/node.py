@@ -148,6 +148,11 @@ def _add_drain_flags(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="wait until the nodes can be switched off; exit with 1 if that would cause an outage",
     )
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help="also if a global service then loses the database in its container",
+    )
     add_timeout_flag(parser, "how long --wait waits before it exits with 4")
 
 
@@ -227,7 +232,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
                 staying = context.call(partial(describe_staying_tasks, node=node))
                 for warning in context.call(partial(list_drain_warnings, node=node)):
                     context.warn(f"warning: {warning}")
-            _update_node(context, node, availability=wanted)
+            _update_node(context, node, availability=wanted, force=is_drained and args.force)
             effect = f" ({_EFFECT_BY_AVAILABILITY[name]})" if context.out.isatty() else ""
             print(f"node {node}: {wanted.name.lower()}{effect}", file=context.out)
             if staying:

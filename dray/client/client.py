@@ -839,13 +839,19 @@ class Client(
         taints: Sequence[Taint] = (),
         taints_removed: Sequence[str] = (),
         availability: Availability | None = None,
+        force: bool = False,
     ) -> views.UpdateNodeResponse:
-        """Change a node's labels, taints or availability; other values stay."""
+        """Change a node's labels, taints or availability; other values stay.
+
+        Args:
+            force: Drain it even if a global service then loses the database in its container.
+        """
         request = cluster_pb2.UpdateNodeRequest(
             node=node,
             labels_removed=labels_removed,
             taints=[to_proto(taint, state_pb2.Taint) for taint in taints],
             taints_removed=taints_removed,
+            force=force,
         )
         for key, value in sorted((labels or {}).items()):
             request.labels.add(key=key, value=value)

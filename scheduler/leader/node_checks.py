@@ -155,7 +155,7 @@ class NodeChecks:
                 assert_never(need)
 
     async def _check_layer(self, need: LayerNeed) -> TaskLayer:
-        """Look for databases; if nothing holds the task, also for the files that its move names."""
+        """Look for databases; if nothing holds the task, also for other changed files."""
         relays = self._environment.relays
         layer = await query_layer(relays, need)
         if layer.databases or layer.problem:

@@ -202,12 +202,13 @@ def _describe_data_reason(reason: reasons.DataReason) -> str:
                 f"is on {shared_node}: it cannot run until both are on one node"
             )
         case (
-            reasons.AnonymousDatabaseStays()
+            reasons.AnonymousVolumeStays()
             | reasons.AnonymousDatabaseLost()
+            | reasons.ChangedFilesStay()
             | reasons.LayerDatabaseStays()
             | reasons.LayerUnknown()
         ):
-            return _describe_unmovable_database(reason)
+            return _describe_unmovable_files(reason)
         case reasons.NetworkMountMissing():
             return (
                 "its data is on a network file system that no other node has mounted: "
@@ -233,19 +234,24 @@ def _describe_data_reason(reason: reasons.DataReason) -> str:
             assert_never(reason)
 
 
-def _describe_unmovable_database(
-    reason: reasons.AnonymousDatabaseStays
+def _describe_unmovable_files(
+    reason: reasons.AnonymousVolumeStays
     | reasons.AnonymousDatabaseLost
+    | reasons.ChangedFilesStay
     | reasons.LayerDatabaseStays
     | reasons.LayerUnknown,
 ) -> str:
-    """Describe a wait for a database that is, or may be, outside a named volume."""
+    """Describe a wait for files that are, or may be, outside a named volume."""
     match reason:
-        case reasons.AnonymousDatabaseStays(path):
+        case reasons.AnonymousVolumeStays(path, service):
             return (
-                f"its database is in an anonymous volume at {path}, which cannot move; "
-                "to start empty on another node, set x-dray.volume_loss: accept"
+                f"it has files in an anonymous volume at {path}, which cannot move; to start "
+                f"empty on another node, run `dray up -V {service}`, or set "
+                "x-dray.volume_loss: accept"
             )
+        case reasons.ChangedFilesStay(paths):
+            files = ", ".join(paths) or "they could not be read"
+            return f"it is not rebalanced, because of the changed files in its container: {files}"
         case reasons.AnonymousDatabaseLost(path, node, is_in_container):
             place = "its container" if is_in_container else "an anonymous volume"
             return (

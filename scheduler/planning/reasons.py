@@ -432,10 +432,18 @@ class ReplicaDataSplit:
 
 
 @dataclass(frozen=True, slots=True)
-class AnonymousDatabaseStays:
-    """On another node, a task would start without the database at this path."""
+class AnonymousVolumeStays:
+    """On another node, a task would start without the files of its anonymous volume."""
 
     path: str
+    service: str
+
+
+@dataclass(frozen=True, slots=True)
+class ChangedFilesStay:
+    """Rebalancing would replace a container that has changed these files; none: it may have."""
+
+    paths: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -505,7 +513,8 @@ DataReason: TypeAlias = (
     | NetworkMountMissing
     | LayerDatabaseStays
     | LayerUnknown
-    | AnonymousDatabaseStays
+    | AnonymousVolumeStays
+    | ChangedFilesStay
     | AnonymousDatabaseLost
     | ShareInUse
     | PredecessorWrites

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 _TIMEOUT_S: Final = PREVIEW_TIMEOUT_S + 3.0  # the client would wait longer for a leader
 _CONCURRENT_PREVIEWS_MAX: Final = 8
+_REBALANCING_RULE: Final = "so such a task stays, unless it moves with a replicated volume"
 _UNKNOWN: Final = "it is unknown whether this discards files outside the containers' mounts"
 
 
@@ -41,7 +42,10 @@ async def list_rebalance_warnings(client: Client, moves: Iterable[PlannedAction]
     slots_by_node = defaultdict(list)
     for move in moves:
         slots_by_node[move.from_node].append(move.slot)
-    return await _list_warnings(client.preview_drain_files(*item) for item in slots_by_node.items())
+    found = await _list_warnings(
+        client.preview_drain_files(*item) for item in slots_by_node.items()
+    )
+    return [*found, _REBALANCING_RULE] if found else []
 
 
 async def list_volume_warnings(client: Client, volumes: Iterable[tuple[str, str]]) -> list[str]:

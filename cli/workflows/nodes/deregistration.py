@@ -174,7 +174,9 @@ async def _is_permitted_to_drain(client: Client, node: LocalNodeIdentity) -> boo
     if not await _is_own_cluster(client, node):
         return False
     with _SuppressIfRemoved():
-        await client.update_node(node.node_id, Write(dry_run=True), availability=Availability.DRAIN)
+        await client.update_node(
+            node.node_id, Write(dry_run=True), availability=Availability.DRAIN, force=True
+        )
     return True
 
 

@@ -38,7 +38,9 @@ async def describe_staying_tasks(client: Client, node: str) -> str:
     existing = (await client.get_node(node)).node
     if existing is None or existing.record.availability is Availability.DRAIN:
         return ""
-    plan = await client.update_node(node, Write(dry_run=True), availability=Availability.DRAIN)
+    plan = await client.update_node(
+        node, Write(dry_run=True), availability=Availability.DRAIN, force=True
+    )
     if plan.header.is_observed is False:
         return ""  # without a leader there is no plan
     moving = {action.slot for action in plan.actions if action.to_node}

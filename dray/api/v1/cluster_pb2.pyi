@@ -5629,10 +5629,13 @@ class UpdateNodeRequest(_message.Message):
     TAINTS_FIELD_NUMBER: _builtins.int
     TAINTS_REMOVED_FIELD_NUMBER: _builtins.int
     AVAILABILITY_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """The node's name or id."""
     availability: _state_pb2.Availability.ValueType
     """What the operator wants of it. Absent: as it is."""
+    force: _builtins.bool
+    """Drain it even if that stops a global service whose database is in its container."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -5668,10 +5671,11 @@ class UpdateNodeRequest(_message.Message):
         taints: _abc.Iterable[_state_pb2.Taint] | None = ...,
         taints_removed: _abc.Iterable[_builtins.str] | None = ...,
         availability: _state_pb2.Availability.ValueType | None = ...,
+        force: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_availability", b"_availability", "availability", b"availability", "header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_availability", b"_availability", "availability", b"availability", "header", b"header", "labels", b"labels", "labels_removed", b"labels_removed", "node", b"node", "taints", b"taints", "taints_removed", b"taints_removed", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_availability", b"_availability", "availability", b"availability", "force", b"force", "header", b"header", "labels", b"labels", "labels_removed", b"labels_removed", "node", b"node", "taints", b"taints", "taints_removed", b"taints_removed", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__availability: _TypeAlias = _typing.Literal["availability"]  # noqa: Y015
     _WhichOneofArgType__availability: _TypeAlias = _typing.Literal["_availability", b"_availability"]  # noqa: Y015

@@ -86,7 +86,8 @@ class NodeHandlers(Handlers):
         change = _parse_node_change(request)
         caller = Identity.parse(request.header.caller)
         is_from_node = caller is not None and caller.kind is IdentityKind.NODE
-        if is_from_node and change != nodes.NodeChange(availability=Availability.DRAIN):
+        drain = nodes.NodeChange(availability=Availability.DRAIN, is_forced=request.force)
+        if is_from_node and change != drain:
             raise PermissionDenied(  # any other change could attract tasks, and their secrets
                 "a node may only drain itself", hint="log in as an admin or operator: `dray login`"
             )
@@ -257,6 +258,7 @@ def _parse_node_change(request: cluster_pb2.UpdateNodeRequest) -> nodes.NodeChan
         tuple(from_proto(taint, Taint, name="taints") for taint in request.taints),
         tuple(request.taints_removed),
         availability,
+        request.force,
     )
 
 

@@ -19,6 +19,7 @@ from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.long_operations import LongOperation, check_may_start
 from dray.scheduler.commands.event_commit import commit_with_events
+from dray.scheduler.features.cluster.core.node_data import check_drain_keeps_databases
 from dray.scheduler.features.reboots.core import machine
 from dray.scheduler.features.reboots.core.drafts import draft_step
 from dray.scheduler.features.reboots.core.observations import build_facts, list_moved_with_data
@@ -59,6 +60,8 @@ class RebootService(Handlers):
         context, facts = await self._observe()
         named = {find_node(context.snapshot, name).node_id for name in request.nodes}
         nodes = [node for node in facts.cluster.nodes if not named or node.node_id in named]
+        for node in nodes:
+            check_drain_keeps_databases(context.snapshot, context.observed.nodes, node.node_id)
         await self._check_hosts([node for node in nodes if node.node_id in facts.boot_ids])
         moved = await asyncio.to_thread(
             list_moved_with_data, context.snapshot, {node.node_id for node in nodes}
@@ -200,7 +203,11 @@ class RebootService(Handlers):
                 environment.log.warning("reboot not confirmed", node=name, error=problem)
         elif step.reboot != reboot:
             call = WriteContext(reboot.reboot_id, environment.clock.unix_s(), user=reboot.by)
-            draft = draft_step(context.snapshot, step, call, context.observed)
+            try:
+                draft = draft_step(context.snapshot, step, call, context.observed)
+            except FailedPrecondition as refusal:  # of the next node's drain
+                step = machine.stop_reboot(reboot, refusal.message)
+                draft = draft_step(context.snapshot, step, call)
             events = _list_events(context, reboot, step.reboot)
             keys = tuple(compare.key for compare in draft.compares)
             if revision := await commit_with_events(

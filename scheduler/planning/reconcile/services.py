@@ -724,8 +724,9 @@ def _slots_that_must_stay(
         node_state = context.observed.nodes.get(item.node_id)
         if path := find_files_left_by_move(context, spec, item):
             stay |= {item.task.slot.slot}
-            if all(note.reason != reasons.AnonymousDatabaseStays(path) for note in plan.notes):
-                plan.add_note(key, reasons.AnonymousDatabaseStays(path))
+            wait = reasons.AnonymousVolumeStays(path, key.service)
+            if all(note.reason != wait for note in plan.notes):
+                plan.add_note(key, wait)
         if (
             node_state is not None
             and node_state.is_shutting_down

@@ -11,8 +11,9 @@ import pytest
 
 from dray.cli.workflows.wait.drained import describe_staying_tasks
 from dray.client import Client, ClientLimits, Write
+from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.cluster.relay_messages import OpenRelay
-from dray.errors import InvalidRequest, RevisionConflict
+from dray.errors import FailedPrecondition, InvalidRequest, RevisionConflict
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -22,6 +23,8 @@ from dray.model import (
     Placement,
     PlacementConstraint,
     RebalanceMode,
+    ServiceMode,
+    ServiceModeKind,
 )
 from dray.names import NodeId, RequestId
 from dray.scheduler.planning import reasons
@@ -185,6 +188,26 @@ async def test_a_drain_names_the_replica_that_stays_with_its_anonymous_volume() 
         made.observed = replace(made.observed, nodes=nodes)
         made.lead()
         assert (await describe_staying_tasks(client, "n1")).startswith("1 task stays")
+
+
+async def test_a_drain_that_would_lose_a_database_is_refused_without_force() -> None:
+    """A global service's task cannot stay with it."""
+    spec = replace(a_service("web"), mode=ServiceMode(ServiceModeKind.GLOBAL))
+    task = a_task(1)
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 2)
+        await client.apply_project(project_of(spec))
+        await made.assign({1: [task]})
+        made.report(running(task))
+        layer = TaskLayer(task.task_id, (LayerDatabase("/app/shop.db", "SQLite", True),))
+        nodes = dict(made.observed.nodes)
+        nodes[node_id(1)] = replace(nodes[node_id(1)], layers={task.task_id: layer})
+        made.observed = replace(made.observed, nodes=nodes)
+        made.lead()
+        with pytest.raises(FailedPrecondition, match=r"/app/shop\.db from shop/web"):
+            await client.update_node("n1", availability=Availability.DRAIN)
+        reply = await client.update_node("n1", availability=Availability.DRAIN, force=True)
+        assert reply.node.record.availability is Availability.DRAIN
 
 
 async def test_a_task_being_replaced_on_another_node_does_not_block_a_drain() -> None:

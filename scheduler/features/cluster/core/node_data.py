@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dray.errors import FailedPrecondition
-from dray.model import GLOBAL_KINDS, SlotKey
+from dray.model import GLOBAL_KINDS, Availability, SlotKey
 from dray.names import NodeId
 from dray.restic.location import parse_location
 from dray.scheduler.planning.reconcile.data.anonymous_pins import (
@@ -101,6 +101,27 @@ def list_drain_warnings(
         )
 
 
+def check_drain_keeps_databases(
+    snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId
+) -> None:
+    """Refuse a new drain that ends a global service's container with a database; others stay.
+
+    Raises:
+        FailedPrecondition: It would.
+    """
+    node = snapshot.nodes[node_id]
+    for task, database in list_layer_databases(snapshot, node_id, nodes.get(node_id)):
+        key = task.slot.service_key
+        is_stopped = snapshot.services[key].spec.mode.kind in GLOBAL_KINDS
+        if is_stopped and node.availability is not Availability.DRAIN:
+            raise FailedPrecondition(
+                f"a drain of {node.name} would take the database at {database.path} from "
+                f"{key.project}/{key.service}, because it is outside any volume",
+                hint="move it to a volume, as `dray status` describes, or give it up with "
+                f"`dray node drain --force {node.name}`",
+            )
+
+
 def list_layer_warnings(
     snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId
 ) -> Iterator[str]:
@@ -108,9 +129,9 @@ def list_layer_warnings(
     found = list_layer_databases(snapshot, node_id, nodes.get(node_id))
     for key, database in {task.slot.service_key: database for task, database in found}.items():
         spec = snapshot.services[key].spec
-        effect = f"it stays on {snapshot.nodes[node_id].name}, and a failover deletes the database"
+        effect = f"it stays on {snapshot.nodes[node_id].name}, and is down with it"
         if spec.mode.kind in GLOBAL_KINDS:
-            effect = "the drain deletes the database"
+            effect = "its next container starts without it"
         yield (
             f"{key.project}/{key.service} has a database at {database.path}, outside any volume: "
             f"{effect}"

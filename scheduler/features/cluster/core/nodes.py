@@ -26,6 +26,7 @@ from dray.model import (
     string_map,
 )
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.features.cluster.core.node_data import check_drain_keeps_databases
 from dray.scheduler.nodes.core.admission import is_label_protected, protect_labels
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.state.core.lookup import find_node, refuse_if_unreadable
@@ -64,6 +65,7 @@ class NodeChange:
     taints: tuple[Taint, ...] = ()
     taints_removed: tuple[str, ...] = ()
     availability: Availability | None = None
+    is_forced: bool = False
 
 
 def update_node(
@@ -76,12 +78,15 @@ def update_node(
     """Change a node's registry entry; only the leader has `observed`.
 
     Raises:
-        DrayError: It does not exist, has another revision, or a label is malformed.
+        DrayError: It does not exist, has another revision, a label is malformed, or its drain
+            would lose a database.
     """
     record = find_node(snapshot, name)
     refuse_if_unreadable(snapshot, node_id=record.node_id)
     unchanged = _compare_unchanged(snapshot, record, call)
     _validate_node_change(change)
+    if change.availability is Availability.DRAIN and observed and not change.is_forced:
+        check_drain_keeps_databases(snapshot, observed.nodes, record.node_id)
     labels = {**dict(record.labels), **dict(change.labels)}
     for key in change.labels_removed:
         labels.pop(key, None)

@@ -25,7 +25,7 @@ from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile.actions import Action, ActionReason, MoveTask, StopTask
 from dray.scheduler.planning.reconcile.data.member_sets import has_replicating_peers
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
-from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext, is_relief
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.node_checks import LayerNeed
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -152,7 +152,7 @@ def _list_containers(
 def find_move_obstacle(
     context: PlanningContext, actions: Sequence[Action], items: Sequence[AssignedTask]
 ) -> tuple[Action, reasons.Reason] | None:
-    """Return the one of a slot's actions that could delete a database, and why it has to wait."""
+    """Return the one of a slot's actions that could lose files, and why it has to wait."""
     for action in actions:
         move = action.next_move if isinstance(action, StopTask) else action
         if not isinstance(move, MoveTask):
@@ -161,6 +161,7 @@ def find_move_obstacle(
         wait = None
         if move.reason in _VOLUNTARY_MOVES:
             wait = confirm_no_database(context, move.old_node_id, task, task.slot.service_key)
+            wait = wait or _find_changed_files(context, move, task)
         elif move.reason in _REPAIRING_MOVES:
             layer = find_reported_layer(context, move.old_node_id, task)
             if layer is not None and layer.databases:
@@ -168,6 +169,21 @@ def find_move_obstacle(
         if wait is not None:
             return action, wait
     return None
+
+
+def _find_changed_files(
+    context: PlanningContext, move: MoveTask, task: TaskAssignment
+) -> reasons.Reason | None:
+    """Return the files that keep a task from a move which only evens out the nodes."""
+    if move.reason is not ActionReason.REBALANCED or is_relief(context.snapshot.moves, task.slot):
+        return None
+    key = task.slot.service_key
+    need = LayerNeed(key, task.service_revision, move.old_node_id, task.task_id)
+    check = (context.observed.node_checks or {}).get(need)
+    files = check.changed_files if isinstance(check, TaskLayer) else None
+    is_kept = context.snapshot.services[key].spec.keeps_containers
+    has_files = is_kept and files and (files.count or files.problem)
+    return reasons.ChangedFilesStay(files.paths) if files and has_files else None
 
 
 def confirm_no_database(

@@ -16,6 +16,7 @@ from dray.scheduler.planning.rebalance.moves import unmovable_services
 from dray.scheduler.planning.reconcile.node_checks import LayerNeed
 from dray.scheduler.store.core.records import MovesRecord, MovesRun, TaskMove
 from dray.views import RebalanceGoal
+from dray.views.changed_files import ChangedFiles
 from tests.support.builders import a_key, node_id, task_id
 from tests.support.fakes.present_images import confirm_all
 from tests.unit.scheduler.planning.round.in_memory_leader import ROOM, Leader, asking
@@ -110,6 +111,17 @@ def test_a_task_stays_until_its_node_has_found_no_database(make):
     assert cluster.is_untouched()
     cluster.run(databases=())
     assert cluster.task not in cluster.tasks()
+
+
+@pytest.mark.parametrize("cause", ["drain", "memory", "rebalancing"])
+def test_changed_files_hold_up_only_rebalancing(cause):
+    """After the other moves, the node keeps the old container."""
+    cluster = drain() if cause == "drain" else relieve()
+    if cause == "memory":
+        moves = replace(cluster.snapshot.moves, reliefs=cluster.snapshot.moves.run.moves)
+        cluster.snapshot = replace(cluster.snapshot, moves=moves)
+    cluster.run(changed_files=ChangedFiles(("/www/plugin.php",), 1))
+    assert cluster.is_untouched() == (cause == "rebalancing")
 
 
 @each_move
