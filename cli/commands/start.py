@@ -83,6 +83,9 @@ async def _start_services(
         dependencies = find_dependencies(deployed, names)
         replicas |= list_stopped_replicas(dependencies.values())
         exited = [name for name, item in (services | dependencies).items() if _has_exited(item)]
+        for name, item in (services | dependencies).items():
+            if _has_stopped_replicas(item):  # scaling to the same number starts them
+                replicas[name] = item.record.spec.mode.replicas
         started = [*replicas, *exited]
         _check_dependencies(deployed, started)
         for name in dict.fromkeys((*names, *find_dependencies(deployed, started))):
@@ -100,7 +103,7 @@ async def _start_services(
             name: service.record.revision
             for name, service in services.items()
             if service.record.spec.mode.kind is ServiceModeKind.REPLICATED
-            and not (service.record.spec.is_stopped or service.is_converged or name in exited)
+            and not (service.record.spec.is_stopped or service.is_converged or name in started)
         }
         if status or args.detach or not active:
             return status
@@ -171,12 +174,18 @@ def _has_exited(service: Service) -> bool:
     return not is_job and 0 < service.desired <= _count_exited(service)
 
 
+def _has_stopped_replicas(service: Service) -> bool:
+    """Return whether a user has stopped some replicas with Docker, while others run."""
+    spec, is_any = service.record.spec, any(slot.stopped for slot in service.slots)
+    return is_any and spec.is_scalable and not (spec.is_stopped or _has_exited(service))
+
+
 def _warn_if_not_startable(context: Context, service: Service, *, is_named: bool) -> None:
     from dray.model import GLOBAL_KINDS, JOB_KINDS
 
     spec = service.record.spec
     target = f"{service.record.project}/{spec.name}"
-    if spec.is_stopped or _has_exited(service):
+    if spec.is_stopped or _has_exited(service) or _has_stopped_replicas(service):
         return
     if spec.mode.kind in JOB_KINDS:
         verb = "run" if spec.dray.schedule else "restart"

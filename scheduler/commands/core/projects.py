@@ -512,6 +512,8 @@ def _edit_applied_services(
             edits[name] if name in effects else edit, is_in_place=name in in_place
         )
     for name in prepared:
+        if wanted.reruns_exited and edits[name].kind is ChangeKind.UNCHANGED:
+            edits[name] = _resume_edit(before[name], call)
         edits[name] = dataclasses.replace(
             edits[name], files=files[name], skips_comparison=wanted.skip_comparison
         )
@@ -525,6 +527,14 @@ def _edit_applied_services(
     if wanted.spares_migrations:
         refuse_during_migration(before, edits, call)
     return edits
+
+
+def _resume_edit(record: ServiceRecord, call: WriteContext) -> ServiceEdit:
+    """Return an unchanged service's edit: a new revision starts what `docker stop` has stopped."""
+    key = ServiceKey(record.project, record.spec.name)
+    if record.spec.is_stopped or not call.has_stopped_replica(key):
+        return ServiceEdit(ChangeKind.UNCHANGED)
+    return ServiceEdit(ChangeKind.UPDATED, record.spec, is_restart=True)
 
 
 def _keep_serving_tasks(
@@ -738,7 +748,7 @@ def scale_services(
         spec = old.scaled(wanted)
         check_replica_capacity(snapshot, project, [spec], snapshot.projects[project].spec.networks)
         if spec == old:
-            edits[name] = ServiceEdit(ChangeKind.UNCHANGED)
+            edits[name] = _resume_edit(find_service(snapshot, project, name), call)
         else:
             change = SpecChange("deploy.replicas", str(old.mode.replicas), str(wanted))
             stopped = old.mode.replicas if is_stop and not wanted else 0

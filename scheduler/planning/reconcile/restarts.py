@@ -3,6 +3,9 @@
 `update_config.parallelism` replicas restart at once, and the next one waits until one of them
 serves again. A replica that does not serve needs no turn. The progress is read from the tasks'
 revisions, so a new leader continues it.
+
+A replica that a user has stopped with Docker also starts again with its service's next revision,
+which leaves the other replicas alone.
 """
 
 from __future__ import annotations
@@ -32,15 +35,17 @@ def plan_restarts(
         wanted: The numbers of the service's slots.
         planned: Its other actions; their slots restart later.
     """
-    if not target.restarted_revision:
+    may_resume = len(wanted) > 1 and target.revision > 1
+    if not (target.restarted_revision or may_resume):
         return [], []
     key = ServiceKey(target.project, target.spec.name)
     changing = {action.slot.slot for action in planned}
     due = [
         item
         for number, (item, *others) in sorted(context.assigned_tasks.get(key, {}).items())
-        if target.awaits_restart(item.task.service_revision) and number in wanted
-        if not (others or number in changing or item.task.stop)
+        if target.awaits_restart(item.task.service_revision)
+        or (may_resume and _was_stopped_before(context, item, target))
+        if number in wanted and not (others or number in changing or item.task.stop)
         if context.has_current_reports(item.node_id)
         and context.matches_revision(item, target.revision)
     ]
@@ -59,6 +64,16 @@ def plan_restarts(
     is_singleton = target.spec.dray.singleton
     stops = stop_or_forget_tasks(context, due, ActionReason.RESTARTED, is_singleton=is_singleton)
     return stops, waits
+
+
+def _was_stopped_before(
+    context: PlanningContext, item: AssignedTask, target: ServiceRecord
+) -> bool:
+    """Return whether a user had stopped a task with Docker when a revision was written."""
+    attempt = context.latest_attempt(item) if item.task.service_revision < target.revision else None
+    if attempt is None or not attempt.is_stopped_by_user:
+        return False
+    return context.observed.wall_clock.to_date(attempt.since_unix_s) <= target.created_unix_s
 
 
 def _find_busy_slots(

@@ -15,6 +15,7 @@ from dray.model import (
     ServiceKey,
     VolumeLoss,
 )
+from dray.model.task import USER_STOP_REASON
 from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning import reasons
@@ -42,7 +43,7 @@ class Cluster(Leader):
         project = replace(load_project(text + "volumes: {data: {name: data}}"), name="shop")
         self.snapshot = replace(self.snapshot, projects={"shop": ProjectRecord(project)})
         self.conditions, self.exits, self.lingering, self.notes = {}, {}, {}, []
-        self.started = ()
+        self.started, self.exit_fields = (), {}
         self.is_slow_to_forget, self.layers, self.has_reported_layers = False, {}, True
         self.ask(*map(a_record, project.services))
         self.settle()
@@ -51,7 +52,11 @@ class Cluster(Leader):
         """Return the nodes' conditions and reports as the test has set them."""
         attempts = {
             task_id: AttemptReport(
-                task_id, 1, self.exits.get(task_id, report.state), container_id="c"
+                task_id,
+                1,
+                self.exits.get(task_id, report.state),
+                container_id="c",
+                **self.exit_fields,
             )
             for task_id, report in observed.attempts.items()
         }
@@ -515,6 +520,22 @@ def test_a_container_that_a_user_has_started_waits_for_no_dependency():
     cluster.revise(cluster.snapshot.services[WEB].spec.scaled(1), stopped_replicas=0)
     cluster.round()
     assert cluster.locate("web") == before
+
+
+@pytest.mark.parametrize(("created_unix_s", "is_started"), [(500.0, False), (700.0, True)])
+def test_a_later_revision_starts_only_the_replica_that_docker_has_stopped(
+    created_unix_s, is_started
+):
+    """One from before the stop must not start it under a backup."""
+    cluster = Cluster("deploy: {replicas: 2}")
+    before = cluster.locate()
+    stopped = min(before)
+    cluster.exits = {stopped: AttemptState.FAILED}
+    cluster.exit_fields = {"reason": USER_STOP_REASON, "since_unix_s": 600.0}
+    cluster.revise(created_unix_s=created_unix_s)
+    steps = [step for _ in range(24) for step in cluster.round().steps]
+    resumed = [step.action.task_id for step in steps if getattr(step.action, "kept", None)]
+    assert (resumed, cluster.locate()) == ([stopped] if is_started else [], before)
 
 
 def test_a_task_that_docker_has_stopped_starts_again_in_its_container():
