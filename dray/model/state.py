@@ -177,7 +177,7 @@ class ProjectParts:
         held_services: Services whose new connections wait for the successor of a task that this
             node has stopped.
         imported_hostnames: The host names that slots keep from an import, by "SERVICE.SLOT".
-        has_compose_names: That of the project's source, for nodes of 904913595.
+        has_compose_names: The flag of the project's source, for nodes of 904913595.
         import_node_id: The node on which the project was imported, and which stops Compose's
             containers of it.
         import_directory: The project's directory under Compose; empty: unknown.

@@ -1261,7 +1261,7 @@ class ProjectParts(_message.Message):
     project: _builtins.str
     """Name of the project."""
     has_compose_names: _builtins.bool
-    """Each slot's serving container gets the name that it would have under Compose."""
+    """The flag of the project's source, for nodes of 904913595."""
     import_node_id: _builtins.bytes
     """The node on which the project was imported, and which stops Compose's containers of it."""
     import_directory: _builtins.str
