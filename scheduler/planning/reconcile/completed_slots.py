@@ -64,23 +64,24 @@ def find_completed_slots(
         is_paused: Its update is paused, so slots keep their revisions, and their results too.
     """
     key, found = ServiceKey(target.project, target.spec.name), CompletedSlots(target.revision)
-    is_replicated = target.spec.mode.kind is ServiceModeKind.REPLICATED
+    is_global = target.spec.mode.kind is ServiceModeKind.GLOBAL
     held = context.assigned_tasks.get(key, {})
     ended = list_slot_results(context, key, None if is_paused else target.revision)
     for verdict in context.list_job_verdicts(key):
         number = verdict.slot.slot
+        # A global service's slot returns with its node, and another node may get its number.
+        is_wanted = context.is_registered(verdict.node_id) if is_global else number in wanted
         if (
-            is_replicated
-            and number in ended
+            number in ended
             and not target.awaits_restart(verdict.service_revision)
             and _is_result_final(context, target, verdict)
-            and number in wanted
+            and is_wanted
             and not any(_has_run_since(context, item, verdict) for item in held.get(number, ()))
         ):
             found.stored[verdict.slot] = verdict.service_revision
         else:
             found.changes.append(DeleteVerdict(verdict, "the slot runs again, or is not wanted"))
-    for number, items in held.items() if is_replicated else ():
+    for number, items in held.items():
         if len(items) != 1 or number not in wanted:
             continue
         lost = read_lost_result(context, target, items[0])

@@ -332,10 +332,9 @@ class ClusterState:
             return (1,)
         if record.spec.mode.kind in _REPLICATED_KINDS:
             return range(1, record.spec.mode.replicas + 1)
-        if record.spec.mode.kind is not ServiceModeKind.GLOBAL_JOB:
-            return sorted(slot.slot for slot in self.snapshot.kept_tasks if slot.service_key == key)
+        kept = {slot.slot for slot in self.snapshot.kept_tasks if slot.service_key == key}
         ended = (slot for slot in self.snapshot.job_verdicts if slot.service_key == key)
-        return sorted(slot.slot for slot in ended if self._job_verdict(slot) is not None)
+        return sorted(kept.union(slot.slot for slot in ended if self._job_verdict(slot)))
 
     def _vacant_slot_view(self, slot: SlotKey) -> Task:
         """Return a slot without a task: it waits for one, or its job has ended."""

@@ -36,14 +36,22 @@ RESULT = JobVerdict(SEED.slot, 1, 0, "", node_id(1), task_id=SEED.task_id, attem
 
 
 def plan(
-    *, tasks=(), state=None, is_down=False, is_stored=False, options="", others="", exit_code=None
+    *,
+    tasks=(),
+    state=None,
+    is_down=False,
+    is_stored=False,
+    options="",
+    others="",
+    exit_code=None,
+    slot=SEED.slot,
 ):
     """Plan a cluster of two nodes, whose first has the tasks and reports this state."""
     text = f"services:\n  seed: {{image: seed, {options}}}\n  {others}"
     records = [a_record(spec) for spec in load_project(text).services]
     snapshot = a_snapshot(records, {1: list(tasks)}, nodes=[a_node(1), a_node(2)])
-    result = replace(RESULT, exit_code=exit_code or 0)
-    snapshot = replace(snapshot, job_verdicts={SEED.slot: result} if is_stored else {})
+    result = replace(RESULT, slot=slot, exit_code=exit_code or 0)
+    snapshot = replace(snapshot, job_verdicts={slot: result} if is_stored else {})
     conditions = {1: NodeCondition.DOWN if is_down else NodeCondition.READY, 2: NodeCondition.READY}
     nodes = {node_id(n): NodeObservation(c, 0.0, an_info(n)) for n, c in conditions.items()}
     attempts = (
@@ -70,6 +78,19 @@ def test_the_task_of_a_lost_node_is_removed_and_not_replaced():
     [action] = plan(tasks=[SEED], is_down=True, is_stored=True).actions
     assert isinstance(action, ForgetTask)
     assert not plan(is_stored=True).actions
+
+
+def test_a_global_service_that_has_ended_does_not_run_again_when_its_node_returns():
+    """The result outlasts the node's absence. The other node still gets its first run."""
+    options = "deploy: {mode: global}, restart: on-failure"
+    task = a_task(1, a_slot(2, "seed"))  # the first node's slot
+    result = replace(RESULT, slot=task.slot)
+    planned = plan(tasks=[task], state=AttemptState.COMPLETED, options=options)
+    assert result in [c.verdict for c in planned.verdicts if isinstance(c, StoreVerdict)]
+    planned = plan(is_stored=True, is_down=True, options=options, slot=task.slot)
+    assert not any(isinstance(change, DeleteVerdict) for change in planned.verdicts)
+    planned = plan(is_stored=True, options=options, slot=task.slot)
+    assert [action.slot.slot for action in planned.actions] == [3]
 
 
 @pytest.mark.parametrize("options", ["", "restart: on-failure:3"])
