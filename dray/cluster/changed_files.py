@@ -64,9 +64,9 @@ def describe_kept_files(replica: str, node: str, container: ReplacedContainer) -
         source = posixpath.commonpath(files.paths)
         count = f"{'at least ' if files.problem else ''}{pluralize(files.count, 'changed file')}"
         what = f"{count} outside the mounts ({', '.join(files.paths)})"
-    command = ("docker", "cp", f"{container.name}:{source}", ".")
+    command = ["docker", "cp", f"{container.name}:{source}", "."]
     if container.archive:
-        command = ("tar", "-xf", container.archive)
+        command = ["tar", "-xf", container.archive]
     return (
         f"{node} keeps {what} of the old container of {replica}, until its service is next "
         f"deployed; to get them, run `{shlex.join(command)}` there"

@@ -239,7 +239,7 @@ class ReplacedContainers:
         changed = set(await self._runtime.list_changed_paths(key))
         path, parts = self._get_archive_path(entry), list[tuple[str, int]]()
         try:
-            spool = await asyncio.to_thread(tempfile.TemporaryFile, dir=self._directory)
+            spool = await asyncio.to_thread(_open_spool, self._directory)
             try:
                 for root in await asyncio.to_thread(_choose_roots, changed, entry.mounts):
                     parts.append((posixpath.dirname(root), await asyncio.to_thread(spool.tell)))
@@ -255,6 +255,10 @@ class ReplacedContainers:
             raise Unavailable(f"cannot write {path}: {error}") from error
         await self._store(key, replace(entry, is_archived=True))
         self._log.info("replaced container archived", container=entry.name, path=str(path))
+
+
+def _open_spool(directory: Path) -> IO[bytes]:
+    return tempfile.TemporaryFile(dir=directory)
 
 
 def _choose_roots(changed: Collection[str], mount_targets: Iterable[str]) -> list[str]:

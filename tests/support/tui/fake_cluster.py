@@ -523,7 +523,7 @@ class FakeClient:
         return PreviewDrainFilesResponse(HEADER, (replica,))
 
     async def update_node(
-        self, node: str, write: Any = None, *, availability: Availability
+        self, node: str, write: Any = None, *, availability: Availability, force: bool = False
     ) -> UpdateNodeResponse:
         """Plan one move."""
         self._note(write, "node", node, availability.name)
