@@ -535,7 +535,8 @@ class VolumeRequest:
 class Volume:
     """A named volume of the engine; `created_unix_s` is 0 if not known.
 
-    `options` are those that its driver was given.
+    `options` are those that its driver was given. It `is_local_plugin` if that driver is a plugin
+    whose scope is not global.
     """
 
     name: str
@@ -543,6 +544,7 @@ class Volume:
     labels: StringMap = ()
     created_unix_s: float = 0.0
     options: StringMap = ()
+    is_local_plugin: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -332,6 +332,7 @@ def _to_node_volume(volume: Volume) -> NodeVolume:
         read_last_used_unix_s(volume),
         is_adopted=is_adopted(volume),
         is_releasable=is_releasable(volume),
+        is_local_plugin=volume.is_local_plugin,
     )
 
 

@@ -91,9 +91,12 @@ class DataInspector:
         async def read(name: str, path: str, owner: str) -> None:
             if not path or _find_export(exports, path):
                 writers = tuple(_list_writers_by_name(composed, name))[:_WRITERS_MAX]
+                volume = None if path else await self._runtime.find_volume(name)
+                # A plugin's files cannot be read, so it counts as having some.
+                is_here = volume is not None and volume.is_local_plugin
                 entries[name] = (
                     "",
-                    DataEntry(name, is_remote=True, writers=writers, project=owner),
+                    DataEntry(name, is_here, is_remote=not is_here, writers=writers, project=owner),
                 )
                 return
             async with semaphore:

@@ -161,6 +161,9 @@ class NodeState:
                 ),
                 latest_anonymous_volumes=_find_latest_anonymous(self.volumes.values()),
                 unused_volumes=frozenset(n for n, v in self.volumes.items() if v.is_unused),
+                local_plugin_volumes=frozenset(
+                    name for name, volume in self.volumes.items() if volume.is_local_plugin
+                ),
                 second_servers=self.second_servers,
                 host_paths=self.host_paths,
                 is_host_up=self.host.is_up if self.host else None,

@@ -258,7 +258,11 @@ def _read_mounts(
             if volume is not None and volume.name in keys_by_name:
                 replicated.add(keys_by_name[volume.name])
                 is_writer |= not mount.read_only
-            elif volume is None or not classify_volume(volume).is_remote:
+            elif (
+                volume is None
+                or not classify_volume(volume).is_remote
+                or VolumeKey(service.project, volume.name) in snapshot.volume_pins
+            ):
                 other.add(f"{service.project}/{mount.source}")
     return _Mounts(frozenset(replicated), frozenset(other), is_writer)
 

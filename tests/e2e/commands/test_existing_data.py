@@ -43,3 +43,20 @@ def test_an_adopted_volume_waits_for_its_old_container_and_survives_down(cluster
     listed = host.exec(["docker", "volume", "ls", "-qf", "name=heir_"]).stdout
     assert listed.split() == ["heir_data"]
     host.exec(["docker", "volume", "rm", "heir_data"])
+
+
+@pytest.mark.timeout(300)
+def test_composes_container_is_killed_if_it_starts_on_a_tasks_files(cluster: Cluster) -> None:
+    """The project was not imported, and its program is not a known database."""
+    cluster.up(COMPOSE.replace("heir", "twin"))
+    [task] = cluster.tasks("twin", "db")
+    host = next(host for host in cluster.lab.hosts if host.name == task["node"])
+    labels = ("project=twin", "service=db", "oneoff=False")
+    run = ["docker", "run", "-d", "--name", "second", "-v", "twin_data:/pg"]
+    run += [f"--label=com.docker.compose.{label}" for label in labels]
+    try:
+        host.exec([*run, "dray-test/busybox:1", "sleep", "1d"])
+        assert host.exec(["docker", "wait", "second"]).stdout.strip() == "137"
+    finally:
+        host.exec(["docker", "rm", "-f", "second"])
+    assert [each["state"] for each in cluster.tasks("twin", "db")] == ["running"]

@@ -336,6 +336,7 @@ def volume_from_json(data: EngineJson) -> Volume:
         string_map(data.get("Labels") or {}),
         _parse_unix_s(data.get("CreatedAt") or ""),
         string_map(data.get("Options") or {}),
+        is_local_plugin=data["Driver"] != "local" and data.get("Scope") != "global",
     )
 
 

@@ -54,6 +54,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     volume_display_name,
 )
 from dray.scheduler.planning.reconcile.data.places import is_shared_place
+from dray.scheduler.planning.reconcile.data.plugin_volumes import awaits_scope, is_pinning
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -117,6 +118,11 @@ def pinning_volume_keys(
             (slot_paths if is_own else names).append(mount.source)
         elif kind.pins_service:
             names.append(volume.name if volume else f"{service.project}_{mount.source}")
+        elif kind is DataKind.PLUGIN_VOLUME and volume:
+            name = volume_name_for_slot(volume.name, service, spec, slot)
+            may_pin = slot or not must_spread_over_nodes(spec)
+            if may_pin and is_pinning(context, service, mount.source, name, slot):
+                names.append(volume.name)
     if spec.task.container.placeholders:
         wanted = ValueScope.SLOT if slot else ValueScope.SERVICE
         names = [
@@ -214,7 +220,7 @@ def compute_volume_pinning(
     keys = pinning_volume_keys(context, service, spec, slot)
     foreign = [] if slot else external_volume_pins(context, service, spec)
     if not keys and not foreign:
-        return VolumePinning()
+        return VolumePinning(is_node_undecided=not slot and awaits_scope(context, service, spec))
     stored = context.snapshot.volume_pins
     known, moved = _refresh_exports(context, [stored[key] for key in keys if key in stored])
     local = [pin for pin in known if not pin.export]

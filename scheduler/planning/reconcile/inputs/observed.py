@@ -71,6 +71,7 @@ class NodeObservation:
         anonymous_databases: Those of them in which it has seen the files of a database.
         latest_anonymous_volumes: The anonymous volume that each slot has used last, by path.
         unused_volumes: The anonymous ones of `volumes` that their slots now run without.
+        local_plugin_volumes: Those of `volumes` whose driver is a plugin without global scope.
         host_paths: The server's directories and files that are, or were, the data of volumes.
         second_servers: Its tasks that run beside another server on their database.
         is_host_up: While its daemon is gone: whether its kernel responds to a peer, so that its
@@ -130,6 +131,7 @@ class NodeObservation:
         default_factory=dict
     )
     unused_volumes: frozenset[str] = frozenset()
+    local_plugin_volumes: frozenset[str] = frozenset()
     entry: EntryReport | None = None
     floating: FloatingReport | None = None
     damaged_objects: tuple[DamagedObject, ...] = ()

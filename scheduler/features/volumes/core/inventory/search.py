@@ -234,10 +234,11 @@ def _list_uses(
             and not volume.external
             and not classify_driver(volume.driver, volume.driver_opts).is_managed
         ):
-            options = dict(volume.driver_opts)
-            if classify_volume(volume) is not DataKind.BOUND_VOLUME:
+            kind = classify_volume(volume)
+            if kind is DataKind.BOUND_VOLUME:
+                device = dict(volume.driver_opts).get("device", "")
+            elif kind is not DataKind.PLUGIN_VOLUME:
                 continue
-            device = options.get("device", "")
         for slot, pinned_name in _list_pinned_names(mount):
             key, name = VolumeKey(record.project, pinned_name), device or mount.expand(slot or 1)
             pin, earlier, left = pins.find(mount, key), set[str](), set[str]()
