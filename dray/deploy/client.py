@@ -56,8 +56,7 @@ class ComposeClient(Client):
             services: Only these services and their dependencies.
             scale: Replicas by service, instead of the file's.
             build: True: build all images; False: none; None: the missing ones.
-            pull: "always" resolves tags again; "missing" keeps pinned images; "never" also fails
-                if no node has an image.
+            pull: "always" resolves tags again; "missing" keeps pins; "never" needs a node's image.
             remove_orphans: Remove services that are not in the files.
             force_recreate: Also replace tasks that have not changed.
             allow_ignored: Deploy although some keys have no effect.

@@ -110,7 +110,7 @@ async def test_a_command_imports_only_what_it_needs(command, tmp_path):
             "up",
             "GetProject ListTasks ListTagPins ListNodes ListTasks InspectImages "
             "ListProtectedVolumes ApplyProject "
-            "ListProtectedVolumes ListTasks Watch ListServices ListNodes ListTasks ListProblems",
+            "ListProtectedVolumes Watch ListServices ListNodes ListTasks ListProblems",
         ),
     ],
 )

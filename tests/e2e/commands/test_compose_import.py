@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Final
 
@@ -101,9 +100,8 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         assert cluster.dray("exec", "site/db", "cat", "/anonymous/log") == "mark\nstarted\n"
         assert cluster.dray("exec", "site/db", "grep", "-c", "seeded", "/data/log") == "1\n"
         assert not cluster.tasks("site", "report")
-        up = ("up", "--profile", "front", *file, "--format", "json", "db", "web")
-        changes = json.loads(cluster.dray(*up, on=host))["services"]
-        assert [c["change"] for c in changes].count("unchanged") == 2, changes  # all but the seed
+        up = ("up", "--profile", "front", *file, "db", "web")
+        assert cluster.dray(*up, on=host).count("unchanged") == 2  # all but the seed
         assert cluster.dray("exec", "site/db", "grep", "-c", "seeded", "/data/log") == "2\n"
 
         cluster.dray("exec", "site/db", "sh", "-c", "echo later >/anonymous/log")

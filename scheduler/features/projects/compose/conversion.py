@@ -88,24 +88,35 @@ def convert_bundle(
     )
     if loaded.refusals:
         raise _build_error(loaded.refusals)
-    unbuilt = (
-        _locate_problem(loaded, ("services", build.service, "build"), "the cluster does not build")
-        for build in loaded.builds
-    )
-    ignored = (f"ignored: {_format_problem(problem)}" for problem in (*unbuilt, *loaded.ignored))
-    notices = list_lifecycle_notices(deployed, loaded.project, loaded.config)
-    dropped = (notice for notice in notices if notice.kind in _DROPPED_RESTART_KINDS)
-    dropped_restarts = tuple(format_notices(dropped, is_labelled=False))
+    dropped_restarts = _describe_dropped_restarts(deployed, loaded)
     return LoadedBundle(
         _keep_built_images(loaded, deployed, bundle.pull),
         build_source(request, files),
-        (*dropped_restarts, *map(_format_problem, (*loaded.warnings, *notes)), *ignored),
+        (
+            *dropped_restarts,
+            *map(_format_problem, (*loaded.warnings, *notes)),
+            *_list_ignored(loaded),
+        ),
         dict(_list_positions(loaded.config, ())),
         bundle.pull,
         loaded.list_orphans(deployed),
         shipments,
         dropped_restarts,
     )
+
+
+def _list_ignored(loaded: Loaded) -> Iterator[str]:
+    unbuilt = (
+        _locate_problem(loaded, ("services", build.service, "build"), "the cluster does not build")
+        for build in loaded.builds
+    )
+    return (f"ignored: {_format_problem(problem)}" for problem in (*unbuilt, *loaded.ignored))
+
+
+def _describe_dropped_restarts(deployed: ProjectSpec, loaded: Loaded) -> tuple[str, ...]:
+    notices = list_lifecycle_notices(deployed, loaded.project, loaded.config)
+    dropped = (notice for notice in notices if notice.kind in _DROPPED_RESTART_KINDS)
+    return tuple(format_notices(dropped, is_labelled=False))
 
 
 def _find_client_only_settings(loaded: Loaded) -> Iterator[Problem]:
