@@ -41,6 +41,7 @@ WAIT_TIMEOUT_S: Final = 1_800.0
 _SHARED_COMMANDS: Final = (
     *("build", "config", "cp", "create", "down", "exec", "kill", "logs", "port", "pull", "push"),
     *("restart", "rm", "run", "scale", "start", "stats", "stop", "up", "volumes", "wait", "watch"),
+    *("pause", "unpause"),
 )
 # The functions in `dray.cli.workflows.listings` that print Compose's lists.
 _LISTINGS: Final = {
@@ -58,7 +59,9 @@ _IGNORED_SWITCHES: Final = {
     "watch": ("--prune",),
 }
 # These print only progress, which Compose writes to standard error.
-_PROGRESS_COMMANDS: Final = frozenset({"create", "down", "kill", "restart", "rm", "start", "stop"})
+_PROGRESS_COMMANDS: Final = frozenset(
+    {"create", "down", "kill", "pause", "restart", "rm", "start", "stop", "unpause"}
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -98,7 +101,8 @@ def run(args: argparse.Namespace, context: Context) -> int:
     except DrayError as error:
         context.warn(str(error))
         is_absent = error.context.get("missing") == "project"
-        is_done = is_absent and args.compose_verb in ("kill", "restart", "rm", "stop")
+        verbs = ("kill", "pause", "restart", "rm", "stop", "unpause")
+        is_done = is_absent and args.compose_verb in verbs
         return ExitCode.CONVERGED if is_done else ExitCode.REFUSED
     is_own = isinstance(status, ExitCode)  # otherwise it is a container's
     return (
@@ -188,8 +192,6 @@ def _adapt_flags(verb: str, parser: argparse.ArgumentParser) -> None:
             parser.add_argument("--progress", metavar="MODE", default=argparse.SUPPRESS, help=text)
         case "down":
             parser.add_argument("--volume", dest="volumes", action="store_true", help="as -v")
-        case "restart":
-            parser.set_defaults(in_place=True)
         case "run":
             for flag, name in (("-p", "publish"), ("--volumes", "volumes"), ("--labels", "labels")):
                 text = f"as --{name.removesuffix('s')}"

@@ -1,6 +1,6 @@
 """Kill the containers of services, or send a signal to their main processes.
 
-SIGKILL and SIGTERM stop the services, as `dray stop` does, and SIGKILL gives them no time. After
+SIGTERM stops the services, as `dray stop` does. So does SIGKILL, but at once. After
 any other signal, a container that exits is restarted by its policy. The command fails if a
 container has an outdated copy of a file, which it would reload.
 """
@@ -51,7 +51,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if (signal := args.signal.upper().removeprefix("SIG")) not in _GRACE_S_BY_STOP_SIGNAL:
         return context.call(lambda client: _send_signal(client, args, context, project, names))
     args.detach, args.stop_timeout = False, _GRACE_S_BY_STOP_SIGNAL[signal]
-    return asyncio.run(stop_services(args, context, project, names, is_command=True))
+    kills = args.stop_timeout == 0
+    return asyncio.run(stop_services(args, context, project, names, is_command=True, kills=kills))
 
 
 async def _send_signal(

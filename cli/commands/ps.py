@@ -187,7 +187,7 @@ def _list_service_names(
     from dray.cli.views.tasks import to_docker_state
     from dray.names import job_of_run
 
-    states = args.status or (DOCKER_STATES if args.all else ("running", "restarting"))
+    states = args.status or (DOCKER_STATES if args.all else ("running", "paused", "restarting"))
     names = {task.slot.service for task in tasks if to_docker_state(task) in states}
     services = context.call(lambda client: fetch_services(client, project)).values()
     if "exited" in states and not args.node:  # a stopped service has no tasks

@@ -11,7 +11,6 @@ from typing import Final
 
 _DEPLOY_HINT: Final = "write a Compose file, then `dray up`"
 _LIST_COMMANDS_HINT: Final = "`dray ps` lists what runs, `dray ls` projects, `dray node ls` nodes"
-_STOP_HINT: Final = "`dray stop SERVICE` stops its containers and keeps the service"
 
 _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "apply": "`dray up -f FILE`",
@@ -27,7 +26,6 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "image": "`dray images` lists those of all nodes, `dray system prune` frees space",
     "info": "`dray status` shows the state of the cluster",
     "inspect": "`dray explain SERVICE` shows its state, `dray ps --format json` has all details",
-    "pause": f"containers cannot be paused; {_STOP_HINT}",
     "prune": "`dray system prune` removes unused images",
     "publish": "keep the files in git; `dray sync` deploys them from there",
     "rollback": "`dray revert SERVICE` returns to the revision before",
@@ -59,7 +57,6 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "swarm join-token": "`dray token`",
     "swarm leave": "`dray leave`",
     "taint": "`dray node taint NODE KEY=VALUE:EFFECT`",
-    "unpause": "`dray start SERVICE` starts what was stopped",
     "update": "change the Compose file, then `dray up`",
 }
 

@@ -23,6 +23,8 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "start": "start stopped services again",
         "restart": "restart the containers of services in turn",
         "kill": "kill the containers of services, or send them a signal",
+        "pause": "freeze the containers of services",
+        "unpause": "let paused containers continue",
         "rm": "remove stopped services",
         "sync": "deploy a project from a git branch on every push",
         "history": "list the revisions of a service",

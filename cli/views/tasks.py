@@ -145,7 +145,7 @@ def to_docker_state(task: Task) -> str:
     """Return the state that Docker would report for a task's container; empty: it is unknown."""
     match task.state.name:
         case "RUNNING" | "UNHEALTHY" | "STOPPING":
-            return "running"
+            return "paused" if task.observed and task.observed.is_paused else "running"
         case "PENDING" | "STARTING":
             return "restarting" if task_restart_count(task) else "created"
         case "COMPLETED" | "FAILED":

@@ -37,6 +37,8 @@ def task_state_label(task: Task) -> str:
     is_stopped = task.observed is not None and task.observed.is_stopped_by_user
     if is_stopped and task.state.name == "FAILED" and not task.is_replaced:
         return "stopped"
+    if task.state.name == "UNHEALTHY" and task.observed is not None and task.observed.is_paused:
+        return "paused"
     return CRASH_LOOP_LABEL if task.is_crash_looping else enum_name(task.state)
 
 

@@ -47,8 +47,7 @@ class ExecStart:
 
     Attributes:
         target: The container.
-        command: The command and its arguments; empty only with `attach`, `signal` or
-            `lists_processes`.
+        command: The command and its arguments; empty only with an option that runs no command.
         user: User that runs it; empty: the container's.
         working_dir: Directory to run it in; empty: the container's.
         environment: Further variables as NAME=value.
@@ -62,9 +61,11 @@ class ExecStart:
         hang_up: Send the command SIGHUP if the call ends first, also when it is revoked or broken.
             Otherwise, the command keeps running.
         signal: Run no command, but send the container's main process this signal: a name or a
-            number.
+            number. SIGKILL counts as `docker kill`.
         lists_processes: Run no command, but send Docker's list of the container's processes as
             standard output: JSON with `Titles` and `Processes`.
+        pauses: Run no command, but freeze the container, as `docker pause` does.
+        unpauses: Run no command, but let a paused container continue.
     """
 
     target: TaskTarget
@@ -80,6 +81,8 @@ class ExecStart:
     hang_up: bool = False
     signal: str = ""
     lists_processes: bool = False
+    pauses: bool = False
+    unpauses: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -649,6 +649,14 @@ class Runtime(Protocol):
         """
         ...
 
+    async def set_paused(self, container_id: str, *, is_paused: bool) -> None:
+        """Freeze a container's processes, or let them continue; no error if that is so already.
+
+        Raises:
+            NotFound: It does not run.
+        """
+        ...
+
     async def remove(self, container_id: str) -> None:
         """Kill and remove a container; no error if there is none.
 

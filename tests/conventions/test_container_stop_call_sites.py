@@ -8,7 +8,7 @@ import pytest
 
 from tests.conventions.tree import TOP, modules, parsed, report
 
-RUNTIME_METHODS = {"stop", "kill", "pause", "restart", "remove"}
+RUNTIME_METHODS = {"stop", "kill", "pause", "set_paused", "restart", "remove"}
 # They bypass the engine, and need no receiver to be recognized.
 FUNCTIONS = {"signal_container", "stop_writer", "start_freezer"}
 ALLOWED = {
@@ -16,9 +16,11 @@ ALLOWED = {
     "agent/core/task.py": {"Stop"},  # the stored decision of a task that is stopping
     "agent/tasks/lifecycle.py": {"stop"},  # takes a decision
     "agent/tasks/task_steps.py": {"remove"},  # containers that have ended, or never ran
+    "agent/tasks/replaced_containers.py": {"stop", "remove"},  # their tasks have left the node
     "features/volumes/backups/health_check.py": {
         "remove"
     },  # trial containers, which belong to no task
+    "features/containers/main_process.py": {"stop", "set_paused"},  # `dray kill`, `dray pause`
     "commands/cleanup.py": {"remove"},  # after `dray leave` has stopped them
     # These work without the daemon, which reports `LEASE_EXPIRED` or `FENCED` afterwards.
     "guard/process.py": {"signal_container"},

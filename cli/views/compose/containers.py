@@ -32,6 +32,7 @@ PS_HEADINGS: Final = {
 SHORT_ID_LENGTH: Final = 12
 _COMMAND_LENGTH_MAX: Final = 20
 _MOUNT_LENGTH_MAX: Final = 15
+_UP_STATES: Final = ("running", "paused")
 STOPPED_EXIT_CODE: Final = 143  # 128 + SIGTERM; nodes report no code of what they stop
 
 
@@ -112,7 +113,7 @@ def list_containers(records: Iterable[ServiceRecord], tasks: Sequence[Task]) -> 
 
 def _rank(task: Task) -> tuple[bool, bool, float]:
     """Return a key that is highest for the task that serves a slot, or else for its latest."""
-    is_serving = to_docker_state(task) == "running" and not (task.is_stopping or task.is_replaced)
+    is_serving = to_docker_state(task) in _UP_STATES and not (task.is_stopping or task.is_replaced)
     return not task.is_replaced, is_serving, task.observed.since_unix_s if task.observed else 0.0
 
 
@@ -139,7 +140,7 @@ def build_ps_row(container: Container, now_s: float, *, is_truncated: bool) -> R
     if is_truncated:
         command = _shorten(command, _COMMAND_LENGTH_MAX)
         sources = [_shorten(source, _MOUNT_LENGTH_MAX) for source in sources]
-    publishers = _list_publishers(spec) if container.state == "running" else []
+    publishers = _list_publishers(spec) if container.state in _UP_STATES else []
     return {
         "Command": json.dumps(command, ensure_ascii=False),
         "CreatedAt": f"{created:%Y-%m-%d %H:%M:%S} +0000 UTC",
@@ -226,8 +227,9 @@ def _find_health(container: Container) -> str:
 
 def _describe_status(container: Container, now_s: float) -> str:
     task, since_unix_s = container.task, container.record.created_unix_s
-    if container.state == "running":
+    if container.state in _UP_STATES:
         health = _find_health(container).replace("starting", "health: starting")
+        health = "Paused" if container.state == "paused" else health
         return f"Up {format_duration(now_s - container.started_unix_s)}{health and f' ({health})'}"
     if container.state not in ("exited", "restarting"):
         return container.state.capitalize()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from dray.client import Client
 
 _NODE_NAMES_SHOWN_MAX: Final = 5
-_ACTIVE_STATES: Final = ("running", "restarting", "unknown")
+_ACTIVE_STATES: Final = ("running", "paused", "restarting", "unknown")
 
 
 def select_project(args: argparse.Namespace, context: Context) -> tuple[str, list[str]]:

@@ -1,4 +1,4 @@
-"""Has a node signal a container or list its processes, which needs no program in the image."""
+"""Has a node signal, pause or list a container's processes, which needs no program there."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 async def ask_container(client: Client, start: ExecStart) -> bytes:
-    """Send a request with `signal` or `lists_processes`, and return the node's response.
+    """Send a request that runs no command, and return the node's response.
 
     Raises:
         DrayError: The container does not run.

@@ -20,7 +20,7 @@ from dray.cli.workflows.services.selection import (
     note_discarded_files,
     select_services,
 )
-from dray.errors import NotFound
+from dray.errors import DrayError, NotFound
 
 if TYPE_CHECKING:
     from dray.cli.views.changes import ChangesView
@@ -36,11 +36,13 @@ async def stop_services(
     names: list[str],
     *,
     is_command: bool = False,
+    kills: bool = False,
 ) -> ExitCode:
     """Stop some services of a project, or all, and wait as `args` says.
 
     Args:
         is_command: It is `dray stop` itself, which may ask, and compares with the Compose file.
+        kills: Send SIGKILL first, so that no hook runs.
     """
     from dray.cli.base.connection import open_client
     from dray.cli.workflows.compose.other_repository import confirm_repository
@@ -68,6 +70,8 @@ async def stop_services(
             await confirm_deleted_databases(client, args, context, project, stoppable.values())
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)
         hooks = await HookWatch.begin(client, project)
+        if kills:
+            await _kill_containers(client, project, stoppable)
         view = await _scale_to_zero(client, project, stoppable, write)
         running = [spec for spec in stoppable.values() if not spec.is_stopped]
         note_discarded_files(context, running)
@@ -121,6 +125,20 @@ def _select_stoppable(
     for name, reason in reasons.items():
         context.warn(f"{name} is not changed: {reason}; `dray down {project}/{name}` removes it")
     return stoppable, bool(reasons)
+
+
+async def _kill_containers(client: Client, project: str, specs: Mapping[str, ServiceSpec]) -> None:
+    """Send SIGKILL to those containers that their nodes then leave stopped."""
+    from dray.cli.workflows.listings.containers import fetch_containers
+    from dray.cli.workflows.services.main_process import ask_container
+    from dray.views import ExecStart, TaskTarget
+
+    names = [name for name, s in specs.items() if s.keeps_containers and not s.dray.singleton]
+    for container in await fetch_containers(client, project, names) if names else ():
+        if container.task and container.state in ("running", "paused") and not container.is_one_off:
+            with contextlib.suppress(DrayError):  # the stop that follows reaches it too
+                target = TaskTarget(container.task.task_id, project)
+                await ask_container(client, ExecStart(target, signal="SIGKILL"))
 
 
 async def _scale_to_zero(

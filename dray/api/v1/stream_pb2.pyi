@@ -358,6 +358,8 @@ class ExecStart(_message.Message):
     HANG_UP_FIELD_NUMBER: _builtins.int
     SIGNAL_FIELD_NUMBER: _builtins.int
     LISTS_PROCESSES_FIELD_NUMBER: _builtins.int
+    PAUSES_FIELD_NUMBER: _builtins.int
+    UNPAUSES_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """User that runs it; empty: the container's."""
     working_dir: _builtins.str
@@ -378,18 +380,24 @@ class ExecStart(_message.Message):
     the command keeps running.
     """
     signal: _builtins.str
-    """Run no command, but send the container's main process this signal: a name or a number."""
+    """Run no command, but send the container's main process this signal: a name or a number.
+    SIGKILL counts as `docker kill`.
+    """
     lists_processes: _builtins.bool
     """Run no command, but send Docker's list of the container's processes as standard output: JSON
     with `Titles` and `Processes`.
     """
+    pauses: _builtins.bool
+    """Run no command, but freeze the container, as `docker pause` does."""
+    unpauses: _builtins.bool
+    """Run no command, but let a paused container continue."""
     @_builtins.property
     def target(self) -> Global___TaskTarget:
         """The container."""
 
     @_builtins.property
     def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The command and its arguments; empty only with `attach`, `signal` or `lists_processes`."""
+        """The command and its arguments; empty only with an option that runs no command."""
 
     @_builtins.property
     def environment(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -415,10 +423,12 @@ class ExecStart(_message.Message):
         hang_up: _builtins.bool = ...,
         signal: _builtins.str = ...,
         lists_processes: _builtins.bool = ...,
+        pauses: _builtins.bool = ...,
+        unpauses: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["size", b"size", "target", b"target"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "command", b"command", "environment", b"environment", "hang_up", b"hang_up", "lists_processes", b"lists_processes", "privileged", b"privileged", "signal", b"signal", "size", b"size", "stdin", b"stdin", "target", b"target", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "command", b"command", "environment", b"environment", "hang_up", b"hang_up", "lists_processes", b"lists_processes", "pauses", b"pauses", "privileged", b"privileged", "signal", b"signal", "size", b"size", "stdin", b"stdin", "target", b"target", "tty", b"tty", "unpauses", b"unpauses", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -121,7 +121,7 @@ async def _serve_exec(node: Node, relay: Relay, start: ExecStart) -> None:
         await serve_attach(node, relay, start)
         return
     state = node.agent.tasks.find_running(start.target)
-    if start.signal or start.lists_processes:
+    if start.signal or start.lists_processes or start.pauses or start.unpauses:
         from dray.node.features.containers.main_process import serve_main_process
 
         await serve_main_process(node, relay, state.container_id, start)

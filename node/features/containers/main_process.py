@@ -1,6 +1,7 @@
-"""Signals a container's main process, and lists its processes, for `kill -s` and `compose top`.
+"""Signals, pauses and lists a container's processes, for `kill`, `pause` and `compose top`.
 
-The task sees an exit that a signal causes like any other, so its restart policy applies.
+The task sees an exit that a signal causes like any other, so its restart policy applies. Only
+SIGKILL goes through the engine, so that it holds as `docker kill` does.
 """
 
 from __future__ import annotations
@@ -31,8 +32,12 @@ _DAY_S: Final = 86_400
 
 
 async def serve_main_process(node: Node, relay: Relay, container_id: str, start: ExecStart) -> None:
-    """Answer an `ExecStart` that has `signal` or `lists_processes`."""
-    if start.signal:
+    """Answer an `ExecStart` that runs no command."""
+    if start.pauses or start.unpauses:
+        await node.runtime.set_paused(container_id, is_paused=start.pauses)
+    elif start.signal and parse_signal(start.signal) == signal.SIGKILL:
+        await node.runtime.stop(container_id, signal="SIGKILL", grace_s=0.0)
+    elif start.signal:
         number, container = parse_signal(start.signal), await node.runtime.inspect(container_id)
         pid = container.pid if container else 0
         if not (pid and await asyncio.to_thread(_send_signal, pid, container_id, number)):

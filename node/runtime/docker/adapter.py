@@ -400,6 +400,18 @@ class DockerRuntime:
                 text = f"{container.name} is still running {KILL_TIMEOUT_S:g} s after SIGKILL"
                 raise DeadlineExceeded(text) from err
 
+    async def set_paused(self, container_id: str, *, is_paused: bool) -> None:
+        """Freeze a container's processes, or let them continue."""
+        try:
+            verb = "pause" if is_paused else "unpause"
+            await self._client.call("POST", f"/containers/{container_id}/{verb}")
+        except (EngineApiError, EngineFailed) as err:  # also if it is in that state already
+            container = await self._inspect_or_list(container_id)
+            if container is None or not container.is_alive:
+                raise NotFound("the container has exited", hint="see `dray ps`") from err
+            if (container.state is ContainerState.PAUSED) != is_paused:
+                raise EngineFailed(to_single_line(err.message)) from err
+
     async def _send_signal(self, container_id: str, signal: str) -> bool:
         """Send a signal; return whether the container ran."""
         try:

@@ -95,6 +95,7 @@ class ContainerHandlers(RelayHandlers):
         start = from_proto(opened.start, ExecStart, name="start")
         size_bytes = sum(len(word.encode()) for word in start.command)
         needs_command = not (start.attach or start.signal or start.lists_processes)
+        needs_command &= not (start.pauses or start.unpauses)
         size_bytes += len(start.signal.encode())
         if (needs_command and not start.command) or size_bytes > _COMMAND_BYTES_MAX:
             raise InvalidRequest(

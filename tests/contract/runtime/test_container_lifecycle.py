@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from dray.errors import InvalidRequest
+from dray.errors import InvalidRequest, NotFound
 from dray.model import BindOptions, Health, ImageOptions, Mount, MountKind, SlotKey
 from dray.names import ClusterId, TaskId, id_text
 from dray.node.runtime.interface import (
@@ -115,6 +115,19 @@ async def test_start_stop_and_remove_are_idempotent(rig: Rig) -> None:
         for _ in range(2):
             await runtime.remove(container_id)
         assert await runtime.inspect(container_id) is None
+
+
+async def test_pausing_is_idempotent_and_needs_a_running_container(rig: Rig) -> None:
+    """A second call does no harm, and SIGKILL ends a paused container."""
+    async with rig.runtime() as runtime:
+        container_id = await running(runtime, rig.request())
+        for is_paused in (False, True, True, False, True):
+            await runtime.set_paused(container_id, is_paused=is_paused)
+            found = await runtime.inspect(container_id)
+            assert (found.state is ContainerState.PAUSED) == is_paused
+        await runtime.stop(container_id, signal="SIGKILL", grace_s=0)
+        with pytest.raises(NotFound):
+            await runtime.set_paused(container_id, is_paused=True)
 
 
 async def test_start_does_not_rerun_an_exited_container(rig: Rig) -> None:

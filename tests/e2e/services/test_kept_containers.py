@@ -46,7 +46,7 @@ def wait_for_runs(cluster, count):
 
 @pytest.mark.timeout(300)
 def test_a_container_keeps_its_files_until_it_is_replaced(cluster, tmp_path):
-    """A crash, a stop and a restart in place keep it; a prune and `dray restart` do not."""
+    """A crash, a stop and a restart keep it; a prune and `up --force-recreate` do not."""
     cluster.up(COMPOSE)
     wait_for_runs(cluster, 1)
     web, sidecar = find_running(cluster, "web"), find_running(cluster, "sidecar")
@@ -60,7 +60,7 @@ def test_a_container_keeps_its_files_until_it_is_replaced(cluster, tmp_path):
     cluster.dray("cp", str(tmp_path / "runs"), "kept/web:/copy")
     cluster.dray("start", "-p", "kept")
     wait_for_runs(cluster, 3)
-    cluster.dray("restart", "--in-place", "kept/web")
+    cluster.dray("restart", "kept/web")
     wait_for_runs(cluster, 4)
     assert read(cluster, "web", "cat", "/copy") == ["run", "run"]
     crash(cluster, sidecar)  # it has no restart policy
@@ -68,7 +68,7 @@ def test_a_container_keeps_its_files_until_it_is_replaced(cluster, tmp_path):
     cluster.up(COMPOSE)
     assert (find_running(cluster, "web"), find_running(cluster, "sidecar")) == (web, sidecar)
 
-    cluster.dray("restart", "kept/web")
+    cluster.up(COMPOSE, "--force-recreate")
     wait_for_runs(cluster, 1)
 
     web = find_running(cluster, "web")

@@ -274,6 +274,13 @@ class FakeRuntime:
                 await self._wait_for_exit(container)
         (await self._get_engine()).kill(container, "SIGKILL")
 
+    async def set_paused(self, container_id: str, *, is_paused: bool) -> None:
+        """Freeze a container's processes, or let them continue."""
+        container = await self._find(container_id)
+        if container is None or not container.is_running:
+            raise NotFound("the container has exited")
+        self._engine.set_paused(container_id, is_paused=is_paused)
+
     async def _wait_for_exit(self, container: FakeContainer) -> None:
         while container.is_running and container.container_id in self._engine.containers:
             await self._engine.change()

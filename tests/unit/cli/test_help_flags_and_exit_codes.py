@@ -137,7 +137,7 @@ def test_dray_without_a_command_prints_help_and_exits_2(capsys: Capture) -> None
         ["versio"],
         ["star"],
         ["upgrad"],
-        ["pause", "web"],
+        ["attach", "web"],
         ["-f", "compose.yaml", "aply"],
         ["-f", "compose.yaml"],
         ["-f"],

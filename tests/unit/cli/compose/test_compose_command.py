@@ -55,7 +55,6 @@ def a_task_view(service="web", state=SlotState.RUNNING, attempt=AttemptState.RUN
         ("exec --tty=false db ls --all=false", {"no_tty": True, "command": ["ls", "--all=false"]}),
         ("ps --orphans=0 --format json", {"with_orphans": False, "template": "json"}),
         ("rm -sfv web", {"stop": True, "force": True, "volumes": True}),
-        ("restart", {"in_place": True}),
         ("build --parallel --force-rm -m 1g --progress plain web", {"services": ["web"]}),
         ("down --volume", {"volumes": True}),
         ("run --volumes a:/a -v b:/b web", {"volumes": ["a:/a", "b:/b"]}),
@@ -71,7 +70,7 @@ def test_flags_have_the_spelling_and_meaning_of_compose(line, expected):
 
 @pytest.mark.parametrize(
     "line",
-    ["pause web", "export web", "up --nope", "up -d=maybe", "run", "--dry-run stop", "scale"],
+    ["attach web", "export web", "up --nope", "up -d=maybe", "run", "--dry-run stop", "scale"],
 )
 def test_a_wrong_command_line_exits_with_1(line, capsys):
     """In particular, `run` never starts the daemons, and `export` hands no project back."""
