@@ -9,8 +9,6 @@ from dray.errors import FailedPrecondition
 from dray.model import ServiceRecord, ServiceSpec
 from dray.names import pre_start_name
 from dray.scheduler.commands.core.draft import WriteContext
-from dray.scheduler.commands.core.transaction import ServiceEdit
-from dray.views import ChangeKind
 
 
 def list_reruns(
@@ -34,14 +32,13 @@ def list_reruns(
 
 
 def refuse_during_migration(
-    before: Mapping[str, ServiceRecord], edits: Mapping[str, ServiceEdit], call: WriteContext
+    before: Mapping[str, ServiceRecord], replaced: set[str], call: WriteContext
 ) -> None:
-    """Refuse edits that would stop a migration halfway.
+    """Refuse to replace services if that would stop a migration halfway.
 
     Raises:
         FailedPrecondition: Its context names the migration, for whose end a client can wait.
     """
-    replaced = {name for name, edit in edits.items() if edit.kind is ChangeKind.REPLACED}
     for name in sorted(replaced & list_migrations(record.spec for record in before.values())):
         if call.is_service_working is not None and call.is_service_working(before[name]):
             target = f"{before[name].project}/{name}"
