@@ -64,9 +64,8 @@ def awaits_scope(context: PlanningContext, service: ServiceKey, spec: ServiceSpe
     }
     for item in slots.get(1, ()) if names else ():
         node, attempt = context.node_observation(item.node_id), context.latest_attempt(item)
-        started_unix_s = attempt.started_unix_s if attempt else 0.0
-        if (node is not None and names <= set(node.volumes)) or (
-            started_unix_s and context.has_passed_else_wake_at(started_unix_s + _REPORT_DELAY_S)
-        ):
+        if node is not None and names <= set(node.volumes):
             return False
+        if attempt is not None and attempt.started_unix_s:
+            return not context.has_passed_else_wake_at(attempt.started_unix_s + _REPORT_DELAY_S)
     return bool(names)
