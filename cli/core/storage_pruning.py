@@ -224,7 +224,7 @@ def plan_prune(
             volume
             for volume in storage.volumes
             if with_volumes and parse_anonymous_key(volume.key)
-            if not (volume.users or volume.has_kept_container)
+            if not (volume.users or volume.has_kept_container or volume.has_replaced_container)
             if not (
                 volume.generation and volume.mounted_by
             )  # a service's data, as if it were named

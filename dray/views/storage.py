@@ -70,6 +70,8 @@ class StoredVolume:
         snapshot_bytes: What the volume's snapshots hold on this node, and no volume uses; None: it
             is not replicated, or this is not asked for or not known.
         has_kept_container: The container of a stopped service has it, which is not among `users`.
+        has_replaced_container: A container that a failover or a move has replaced has it, which is
+            not among `users`.
     """
 
     name: str
@@ -87,6 +89,7 @@ class StoredVolume:
     stopped_users: tuple[str, ...] = ()
     snapshot_bytes: int | None = None
     has_kept_container: bool = False
+    has_replaced_container: bool = False
 
 
 @dataclass(frozen=True, slots=True)

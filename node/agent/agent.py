@@ -762,7 +762,7 @@ class Agent:
             self._publish_endpoints()
             states = self.tasks.states.values()
             kept = (s.container_id for s in states if s.is_kept and not s.is_started_by_user)
-            self._parts.runtime.set_kept_containers(self.replaced.container_ids.union(kept))
+            self._parts.runtime.set_kept_containers(frozenset(kept), self.replaced.container_ids)
 
     async def _publish_stored_endpoints(self) -> None:
         """Publish the stored tasks if the engine is slow, so that their connections survive."""

@@ -882,7 +882,7 @@ class Runtime(Protocol):
         """
         ...
 
-    def set_kept_containers(self, container_ids: frozenset[str]) -> None:
+    def set_kept_containers(self, kept_ids: frozenset[str], replaced_ids: frozenset[str]) -> None:
         """Replace the stopped containers that `list_storage` does not list as users of volumes."""
         ...
 

@@ -3707,6 +3707,7 @@ class StoredVolume(_message.Message):
     STOPPED_USERS_FIELD_NUMBER: _builtins.int
     SNAPSHOT_BYTES_FIELD_NUMBER: _builtins.int
     HAS_KEPT_CONTAINER_FIELD_NUMBER: _builtins.int
+    HAS_REPLACED_CONTAINER_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Docker's name of the volume."""
     driver: _builtins.str
@@ -3733,6 +3734,8 @@ class StoredVolume(_message.Message):
     """
     has_kept_container: _builtins.bool
     """The container of a stopped service has it, which is not among `users`."""
+    has_replaced_container: _builtins.bool
+    """A container that a failover or a move has replaced has it, which is not among `users`."""
     @_builtins.property
     def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Containers that mount it, running or not: "shop/web.1", or their names; at most 10."""
@@ -3765,10 +3768,11 @@ class StoredVolume(_message.Message):
         stopped_users: _abc.Iterable[_builtins.str] | None = ...,
         snapshot_bytes: _builtins.int | None = ...,
         has_kept_container: _builtins.bool = ...,
+        has_replaced_container: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "_snapshot_bytes", b"_snapshot_bytes", "size_bytes", b"size_bytes", "snapshot_bytes", b"snapshot_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "_snapshot_bytes", b"_snapshot_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "has_kept_container", b"has_kept_container", "is_stale", b"is_stale", "is_unreadable", b"is_unreadable", "key", b"key", "mounted_by", b"mounted_by", "name", b"name", "operation", b"operation", "project", b"project", "size_bytes", b"size_bytes", "snapshot_bytes", b"snapshot_bytes", "stopped_users", b"stopped_users", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "_snapshot_bytes", b"_snapshot_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "has_kept_container", b"has_kept_container", "has_replaced_container", b"has_replaced_container", "is_stale", b"is_stale", "is_unreadable", b"is_unreadable", "key", b"key", "mounted_by", b"mounted_by", "name", b"name", "operation", b"operation", "project", b"project", "size_bytes", b"size_bytes", "snapshot_bytes", b"snapshot_bytes", "stopped_users", b"stopped_users", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

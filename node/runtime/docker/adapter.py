@@ -203,7 +203,7 @@ class DockerRuntime:
         self._mounts = MountLister(self._client)
         self._keepers = VolumeKeepers(self._client)
         self._volume_recreate_lock = asyncio.Lock()  # a volume
-        self._kept_container_ids: frozenset[str] = frozenset()
+        self._kept_container_ids = (frozenset[str](), frozenset[str]())
         self.make_way: Callable[[str], Awaitable[None]] = lambda _: asyncio.sleep(0)
         self._unstarted_container_ids: set[str] = set()  # created here and not started yet
         self._event_hub = EventHub(self._open_events, asyncio.sleep, self._inspect_cache)
@@ -756,11 +756,11 @@ class DockerRuntime:
 
     async def list_storage(self, *, with_sizes: bool) -> StorageAnswer:
         """Return all images and volumes of the engine."""
-        return await read_storage(self._client, self._kept_container_ids, with_sizes=with_sizes)
+        return await read_storage(self._client, *self._kept_container_ids, with_sizes=with_sizes)
 
-    def set_kept_containers(self, container_ids: frozenset[str]) -> None:
+    def set_kept_containers(self, kept_ids: frozenset[str], replaced_ids: frozenset[str]) -> None:
         """Replace the stopped containers that are not listed as users of volumes."""
-        self._kept_container_ids = container_ids
+        self._kept_container_ids = (kept_ids, replaced_ids)
 
     async def remove_image(self, name: str) -> Refused | None:
         """Remove a name of an image, or an image by its id; refused while a container uses it."""

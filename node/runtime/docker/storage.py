@@ -50,7 +50,11 @@ _EXISTING_ONLY: Final[JsonObject] = {
 
 
 async def read_storage(
-    client: EngineClient, kept_ids: Collection[str] = (), *, with_sizes: bool
+    client: EngineClient,
+    kept_ids: Collection[str] = (),
+    replaced_ids: Collection[str] = (),
+    *,
+    with_sizes: bool,
 ) -> StorageAnswer:
     """Return all images and volumes of the engine; see `Runtime.list_storage`."""
     images, volumes, containers = await asyncio.gather(
@@ -61,7 +65,9 @@ async def read_storage(
     usage = await _read_disk_usage(client) if with_sizes else {}
     users = await _remove_stale_helpers(client, containers)
     images = [image for image in images if image.get("RepoTags") != [f"{HELPER_IMAGE}:latest"]]
-    return build_storage_report(images, volumes.get("Volumes") or (), users, usage, kept_ids)
+    return build_storage_report(
+        images, volumes.get("Volumes") or (), users, usage, kept_ids, replaced_ids
+    )
 
 
 async def _remove_stale_helpers(

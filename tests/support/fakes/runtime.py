@@ -156,7 +156,7 @@ class FakeRuntime:
         self._engine = engine
         self._listeners: set[EventListener] = set()
         self._is_closed = False
-        self._kept_ids: frozenset[str] = frozenset()
+        self._kept_ids = self._replaced_ids = frozenset()
         self.failures = EngineFailures()
         self.make_way = lambda _: asyncio.sleep(0)
 
@@ -582,7 +582,8 @@ class FakeRuntime:
         volumes = []
         for name in sorted(engine.volumes):
             labels = dict(engine.volume_labels.get(name, ()))
-            users = list(engine.users(name))
+            all_users = list(engine.users(name))
+            users = [user for user in all_users if user.container_id not in self._replaced_ids]
             slots = [
                 user.request.identity.slot
                 for user in users
@@ -598,13 +599,14 @@ class FakeRuntime:
                     0 if with_sizes else None,
                     tuple(f"{slot.project}/{slot.service}.{slot.slot}" for slot in slots),
                     has_kept_container=len(slots) < len(users),
+                    has_replaced_container=len(users) < len(all_users),
                 )
             )
         return StorageAnswer(tuple(images), tuple(volumes), 0 if with_sizes else None)
 
-    def set_kept_containers(self, container_ids: frozenset[str]) -> None:
+    def set_kept_containers(self, kept_ids: frozenset[str], replaced_ids: frozenset[str]) -> None:
         """Replace the stopped containers that are not listed as users of volumes."""
-        self._kept_ids = container_ids
+        self._kept_ids, self._replaced_ids = kept_ids, replaced_ids
 
     async def remove_image(self, name: str) -> Refused | None:
         """Remove a name of an image, or an image by its id; refused while a container uses it."""

@@ -66,6 +66,7 @@ def build_storage_report(
     containers: Iterable[EngineJson],
     usage: Mapping[str, Any],
     kept_ids: Collection[str] = (),
+    replaced_ids: Collection[str] = (),
 ) -> StorageAnswer:
     """Return what an engine stores.
 
@@ -75,18 +76,20 @@ def build_storage_report(
         containers: The response of `GET /containers/json` for all containers.
         usage: That of `GET /system/df`, as far as it is known.
         kept_ids: Containers that are no users of their volumes while they are stopped.
+        replaced_ids: Likewise, but no task returns to them.
     """
     counts: Counter[str] = Counter()
     users: defaultdict[str, list[str]] = defaultdict(list)
-    stopped: set[str] = set()
-    kept: set[str] = set()
+    stopped, kept, replaced = set[str](), set[str](), set[str]()
     for container in containers:
         counts[container.get("ImageID") or ""] += 1
         is_stopped = container.get("State") in ("created", "exited", "dead")
         if KEEPER_LABEL in (container.get("Labels") or {}):
             continue
-        if is_stopped and container.get("Id") in kept_ids:
-            kept.update(mount.get("Name") or "" for mount in container.get("Mounts") or ())
+        is_replaced = container.get("Id") in replaced_ids
+        if is_stopped and (is_replaced or container.get("Id") in kept_ids):
+            names = replaced if is_replaced else kept
+            names.update(mount.get("Name") or "" for mount in container.get("Mounts") or ())
             continue
         # A task's container may be restarted at any time.
         is_task = bool((container.get("Labels") or {}).get(LABEL_PROJECT))
@@ -115,7 +118,7 @@ def build_storage_report(
             for image in images
         ),
         tuple(
-            _to_stored_volume(volume, sizes, users[volume["Name"]], stopped, kept)
+            _to_stored_volume(volume, sizes, users[volume["Name"]], stopped, kept, replaced)
             for volume in merge_companion_labels(volumes)
         ),
         None if "BuildCache" not in usage else sum(int(entry["Size"]) for entry in cache or ()),
@@ -123,7 +126,12 @@ def build_storage_report(
 
 
 def _to_stored_volume(
-    data: EngineJson, sizes: Mapping[str, int], users: list[str], stopped: set[str], kept: set[str]
+    data: EngineJson,
+    sizes: Mapping[str, int],
+    users: list[str],
+    stopped: set[str],
+    kept: set[str],
+    replaced: set[str],
 ) -> StoredVolume:
     # Those that may write come first, so that the limit hides none of them.
     listed = sorted(
@@ -141,6 +149,7 @@ def _to_stored_volume(
         tuple(listed),
         stopped_users=tuple(user for user in listed if user in stopped),
         has_kept_container=volume.name in kept,
+        has_replaced_container=volume.name in replaced,
     )
 
 

@@ -9,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from dray.clock import SystemClock
 from dray.errors import Unavailable
-from dray.model import AttemptState
+from dray.model import AttemptState, Mount, MountKind
 from dray.node.agent.tasks.replaced_containers import CONTAINERS_PER_SLOT_MAX
+from dray.utils.polling import poll
 from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.runtime import FakeRuntime
 from tests.support.ids import task_id
@@ -28,11 +30,11 @@ def rig(tmp_path):
     return FakeRig(tmp_path / "node")
 
 
-async def replace_task(rig, files, number=1, slots=SLOTS):
+async def replace_task(rig, files, number=1, slots=SLOTS, **spec):
     """Run a task that writes files, take it off the node, and return its container."""
     number <<= 100  # a container's name has only the start of its task's id
     task = replace(TASK, task_id=task_id(number))
-    await rig.assign(task, entries=(keeping(),), replaced=slots)
+    await rig.assign(task, entries=(keeping(**spec),), replaced=slots)
     container = rig.engine.containers[
         (await rig.reached(AttemptState.RUNNING, number)).container_id
     ]
@@ -93,6 +95,22 @@ async def test_it_stays_if_its_files_cannot_be_read(rig, monkeypatch):
         await replace_task(rig, {})
         (kept,) = await wait_for_report(rig, bool)
         assert (kept.files.problem, len(rig.engine.containers)) == ("the engine is busy", 1)
+
+
+async def test_it_makes_way_for_the_removal_of_its_volume_and_its_files_are_saved(rig):
+    """Until then it holds up no move, but a prune can tell that it has the volume."""
+    async with rig.daemon() as agent:
+        runtime = agent.steps._runtime
+        await replace_task(rig, UPLOAD, mounts=(Mount(MountKind.VOLUME, "", "/data"),))
+        await wait_for_report(rig, bool)
+        async for _ in poll(SystemClock(), 0.005, HANG_TIMEOUT_S):
+            (volume,) = (await runtime.list_storage(with_sizes=False)).volumes
+            if volume.has_replaced_container:
+                break
+        assert (volume.users, volume.has_kept_container) == ((), False)
+        assert await runtime.remove_volume(volume.name) is None
+        (kept,) = await wait_for_report(rig, lambda items: items[0].archive)
+        assert await asyncio.to_thread(read_archive, kept.archive) == {"www/photo": b"photo"}
 
 
 async def test_the_oldest_of_too_many_is_archived(rig):
