@@ -55,7 +55,7 @@ def test_bash_proposes_verbs_actions_and_their_options(
         (("node", "o"), "orphans"),
         (("node", "orphans", "--"), "--format --help --remove"),
         (("node", "--"), "--context --help --host --insecure"),
-        (("u",), "up ui user"),
+        (("u",), "up unpause ui user"),
         (("cluster", "rec"), "recover-admin recover-quorum"),
         (("cluster", "ca", ""), "show replace"),
         (("cluster", "ca", "replace", "--fi"), "--finish"),

@@ -111,7 +111,7 @@ async def test_a_service_selected_by_mouse_can_be_restarted() -> None:
         await screen.press("", "5 services")
         await screen.pilot.double_click("Canvas", offset=(5, 5))
         await screen.press("S 2 enter", "Scale shop/db from 1 to 2 replicas", "starts on n2")
-        await screen.press("n R", "Restart shop/db", "1 task, replaced")
+        await screen.press("n R", "Restart shop/db", "1 task, restarted")
         await screen.press("y", "its tasks restart")
         assert screen.client.calls == [("restart", "shop", ["db"])]
 
