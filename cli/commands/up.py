@@ -313,7 +313,7 @@ def _confirm_source_change(
     from dray.cli.terminal.confirm import ask_yes_no
 
     context.warn(f"warning: {change}")
-    if args.yes or args.dry_run:
+    if args.yes or args.dry_run or not deployment.replaces_other_source:
         return True
     if sys.stdin.isatty() and context.err.isatty():
         return ask_yes_no(context, "Replace it?")

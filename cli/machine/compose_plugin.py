@@ -182,6 +182,9 @@ def _run_dray(
         return 1
     if context is not None and verb not in _LOCAL_VERBS and has_just_booted():
         plugin_process.wait_for_node(project.node_id, context, environment)
+    if verb in ("create", "up"):
+        # The import has said which project is meant, also by a script that names other files.
+        os.environ["COMPOSE_PROJECT_NAME"] = project.name  # noqa: TID251 - for the command's settings
     sys.argv = ["dray", *(("--context", context) if context else ()), "compose", *command]
     return run_command()
 

@@ -55,6 +55,7 @@ from dray.deploy.rollout.exits import has_ended
 from dray.deploy.source import (
     build_source,
     describe_source_change,
+    drops_settings,
     inherit_remotes,
     is_from_elsewhere,
 )
@@ -103,6 +104,7 @@ class Deployment:
         loaded: The project, as the steps so far have left it.
         directory: The project directory.
         notices: The notes and warnings so far.
+        replaces_other_source: What other files have deployed would be replaced; set by `prepare`.
     """
 
     def __init__(
@@ -157,7 +159,7 @@ class Deployment:
         )
         self._deployed: ProjectSpec | None = None
         self._source_change = ""
-        self._is_from_elsewhere = False
+        self.replaces_other_source = False
         self._built_images: dict[str, LocalImage] = {}  # by reference
         self._moved_tags: dict[str, str] = {}  # their new digests
         self._rebuilds: list[Rebuild] = []
@@ -227,21 +229,28 @@ class Deployment:
         self.notices.add(list_open_databases(self._deployed, self.loaded.project))
         self._recreated.update(item.service for item in self._rebuilds)
         self._source_change = describe_source_change(name, old_source, self._source)
-        self._is_from_elsewhere = bool(self._source_change) and await asyncio.to_thread(
-            is_from_elsewhere, old_source, self._source, self.directory, DiskFiles()
-        )
+        if old_source and self._source_change:
+            replaced = self._selected_services.intersection(deployed)
+            self.replaces_other_source = await asyncio.to_thread(
+                lambda: (
+                    is_from_elsewhere(old_source, self._source, self.directory, DiskFiles())
+                    or drops_settings(
+                        old_source, self._source, replaced, self.directory, DiskFiles()
+                    )
+                )
+            )
         self._source = inherit_remotes(old_source, self._source)
         return self._source_change
 
     def refuse_unmeant_replacement(self) -> None:
-        """Refuse to replace a project from elsewhere, if only its directory names it.
+        """Refuse to replace a project from other files, if only its directory names it.
 
         Call it after `prepare`, if no user can be asked.
 
         Raises:
             FailedPrecondition: The directory may have that name by chance.
         """
-        is_unmeant = self._is_from_elsewhere and self.loaded.is_named_by_directory
+        is_unmeant = self.replaces_other_source and self.loaded.is_named_by_directory
         if is_unmeant and not self._options.dry_run:
             name = self.loaded.project.name
             raise FailedPrecondition(

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import os.path
+from collections.abc import Collection
 from dataclasses import replace
 from pathlib import PurePosixPath
 from typing import Final
 
 from dray.compose import FileSystem, LoadRequest
+from dray.compose.canonical.config import read_service_names
 from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.deploy.files import DEFAULT_FILE_NAMES, PIPE_PATH_PREFIXES
 from dray.deploy.git_remotes import are_same_repository, find_checkout, read_remotes
@@ -102,10 +104,7 @@ def describe_source_change(project: str, old: ProjectSource | None, new: Project
 def is_from_elsewhere(
     old: ProjectSource | None, new: ProjectSource, directory: str, files: FileSystem
 ) -> bool:
-    """Return whether a project came from another repository or directory than `directory`.
-
-    Other files alone do not count: scripts for Compose deploy one project from changing sets.
-    """
+    """Return whether a project came from another repository or directory than `directory`."""
     if old is None:
         return False
     if describe_source_change("", old, replace(new, files=old.files, env_files=old.env_files)):
@@ -115,6 +114,28 @@ def is_from_elsewhere(
     # Without a repository, only the files that it had tell a directory from another one.
     names = [name for name in old.files if name.endswith(_YAML_SUFFIXES) and name[0] != "…"]
     return bool(names) and not any(files.exists(os.path.join(directory, name)) for name in names)
+
+
+def drops_settings(
+    old: ProjectSource,
+    new: ProjectSource,
+    services: Collection[str],
+    directory: str,
+    files: FileSystem,
+) -> bool:
+    """Return whether deployed services would lose the settings of an env file or a Compose file.
+
+    A file that has only other services does not count, since one project may be deployed from
+    several in turn. Nor does one that was deleted or renamed.
+    """
+    if not services:
+        return False
+    if not _are_same_files(old.env_files, new.env_files):
+        return True
+    paths = (os.path.join(directory, name) for name in old.files if name not in new.files)
+    left_out = tuple(filter(files.exists, paths))
+    names = read_service_names(LoadRequest(files=left_out), files)
+    return names is None or not names.isdisjoint(services)
 
 
 def _are_same_files(old: tuple[str, ...], new: tuple[str, ...]) -> bool:

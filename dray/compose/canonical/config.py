@@ -157,6 +157,21 @@ def read_project_name(request: LoadRequest, files: FileSystem) -> str:
     return "" if session.problems else name
 
 
+def read_service_names(request: LoadRequest, files: FileSystem) -> set[str] | None:
+    """Return the services that the files mention, without loading them; None: that is unknown."""
+    session = LoadSession(request, files, None)
+    try:
+        roots = [
+            doc.root for path in request.files for doc in session.peek_documents(path, None, "")
+        ]
+    except LoadAborted:
+        return None
+    if not all(isinstance(root, MarkedDict) and "include" not in root for root in roots):
+        return None
+    sections = (root.get("services") for root in roots)
+    return {name for section in sections if isinstance(section, MarkedDict) for name in section}
+
+
 def _build_canonical_config(session: LoadSession) -> CanonicalProject:
     request, problems = session.request, session.problems
     if not request.files:

@@ -12,6 +12,7 @@ from dray.deploy.git_remotes import normalize_remote
 from dray.deploy.source import (
     build_source,
     describe_source_change,
+    drops_settings,
     inherit_remotes,
     is_from_elsewhere,
 )
@@ -160,3 +161,24 @@ def test_other_files_are_from_elsewhere_only_in_another_directory(old, remotes, 
     new = ProjectSource(("prod.yaml",), git_remotes=remotes)
     disk = SimpleNamespace(exists={"/app/base.yaml"}.__contains__)
     assert is_from_elsewhere(old, new, "/app", disk) is expected
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (ProjectSource(("base.yaml", "prod.yaml")), ProjectSource(("base.yaml",)), True),
+        (ProjectSource(("prod.yaml",)), ProjectSource(("base.yaml",)), True),
+        (ProjectSource(("all.yaml",)), ProjectSource(("base.yaml",)), True),
+        (ProjectSource(("base.yaml",), ("prod.env",)), ProjectSource(("base.yaml",)), True),
+        (ProjectSource(("base.yaml",)), ProjectSource(("base.yaml", "prod.yaml")), False),
+        (ProjectSource(("base.yaml", "tools.yaml")), ProjectSource(("base.yaml",)), False),
+        (ProjectSource(("base.yaml", "gone.yaml")), ProjectSource(("base.yaml",)), False),
+    ],
+)
+def test_a_file_that_is_left_out_counts_only_for_its_own_services(tmp_path, old, new, expected):
+    """What an `include` brings is unknown, so it counts."""
+    for name, service in (("base", "web"), ("prod", "web"), ("tools", "debug")):
+        (tmp_path / f"{name}.yaml").write_text(f"services: {{{service}: {{image: a}}}}")
+    (tmp_path / "all.yaml").write_text("include: [prod.yaml]")
+    assert drops_settings(old, new, {"web"}, str(tmp_path), DiskFiles()) is expected
+    assert not drops_settings(old, new, (), str(tmp_path), DiskFiles())
