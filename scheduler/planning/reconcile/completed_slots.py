@@ -70,7 +70,7 @@ def find_completed_slots(
     for verdict in context.list_job_verdicts(key):
         number = verdict.slot.slot
         # A global service's slot returns with its node, and another node may get its number.
-        is_wanted = context.is_registered(verdict.node_id) if is_global else number in wanted
+        is_wanted = verdict.node_id in context.snapshot.nodes if is_global else number in wanted
         if (
             number in ended
             and not target.awaits_restart(verdict.service_revision)
