@@ -173,8 +173,11 @@ def select_files(args: argparse.Namespace) -> FileSelection:
     )
 
 
-def has_compose_meaning(args: argparse.Namespace) -> bool:
-    """Return whether the command runs as part of `dray compose`."""
+def reports_as_compose(args: argparse.Namespace) -> bool:
+    """Return whether the command waits, prints and exits as Compose does, in `dray compose`.
+
+    It must not decide what a command changes: both spellings have one effect.
+    """
     return getattr(args, "is_compose", False)
 
 

@@ -1,4 +1,4 @@
-"""Run a command of `docker compose` with Compose's meaning, output and exit codes.
+"""Run a command of `docker compose` with Compose's waiting, output and exit codes.
 
 Scripts that were written for Compose keep working with it. The commands also take the flags of
 dray's own commands of the same name.

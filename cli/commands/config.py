@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from dray.cli.base.arguments import (
     add_compose_flags,
     add_format_flag,
-    has_compose_meaning,
+    reports_as_compose,
     select_files,
 )
 from dray.cli.base.context import Context
@@ -270,7 +270,7 @@ def _print_refusals(refused: Iterable[Problem], context: Context) -> None:
 
 def _print_config(config: Mapping[str, Any], args: argparse.Namespace, context: Context) -> None:
     if args.services:
-        order = order_by_dependencies if has_compose_meaning(args) else sorted
+        order = order_by_dependencies if reports_as_compose(args) else sorted
         _print_lines(context, order(config["services"]))
     elif args.images:
         name = config["name"]

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import add_stop_flags, has_compose_meaning, read_stop_grace_s
+from dray.cli.base.arguments import add_stop_flags, read_stop_grace_s, reports_as_compose
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_project_flags, parse_services
@@ -122,7 +122,7 @@ async def _remove_project_or_services(
             elif not names:
                 flags = _list_missing_flags(args, local)
                 selection = _build_selection(local) if args.volumes and flags else None
-        elif has_compose_meaning(args) and not await _is_deployed(client, project):
+        elif reports_as_compose(args) and not await _is_deployed(client, project):
             return await _check_leftovers(client, args, context, project)
         tasks = [] if args.detach else await list_tasks_to_stop(client, project, names or None)
         hooks = await HookWatch.begin(client, project)
@@ -133,7 +133,7 @@ async def _remove_project_or_services(
                 client, args, context, project, write, selection, flags=flags
             )
         status = status or await check_tasks_stopped(client, context, tasks)
-        if has_compose_meaning(args) and not (status or args.detach):
+        if reports_as_compose(args) and not (status or args.detach):
             await wait_for_local_removal(context, project, names)
         if not (status or args.volumes):
             await note_kept_anonymous_volumes(client, context.warn, tasks)
@@ -257,7 +257,7 @@ async def _remove_project_and_wait(
         for note in notes:
             context.warn(note)
         holders -= after.storage_by_node.keys()
-        if has_compose_meaning(args) and has_kept_data(reply.volumes, after):
+        if reports_as_compose(args) and has_kept_data(reply.volumes, after):
             status = ExitCode.REFUSED  # a script would go on as if the project were empty
     summary = f"{pluralize(reply.tasks, 'task')}{volumes}"
     print(f"project {project}: removed, {summary}", file=context.out)

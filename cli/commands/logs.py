@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
-from dray.cli.base.arguments import has_compose_meaning, parse_past_time
+from dray.cli.base.arguments import parse_past_time, reports_as_compose
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import (
@@ -134,7 +134,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             query = replace(query, services=names)
         return asyncio.run(_print_logs(args, context, query))
     except NotFound:
-        if has_compose_meaning(args) and not query.services:
+        if reports_as_compose(args) and not query.services:
             return ExitCode.CONVERGED
         if len(query.services) > 1 or query.has_filter or not are_declared(query.services, args):
             raise
@@ -150,15 +150,15 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
         has_prefix=not args.no_log_prefix,
         has_time=args.timestamps,
         is_color=is_color,
-        container_names=names if has_compose_meaning(args) else None,
+        container_names=names if reports_as_compose(args) else None,
     )
     has_defaults = not (args.tail or args.since is not None or query.follow or query.has_filter)
     line_counts: Counter[tuple[object, str]] = Counter()  # by slot and task
     declared = get_declared_services(args)
-    stream = _LogStream(context, outlasts_stop=not (declared or has_compose_meaning(args)))
+    stream = _LogStream(context, outlasts_stop=not (declared or reports_as_compose(args)))
     async with contextlib.aclosing(stream.read(query)) as received:
         batches = received if query.previous else _drop_one_offs(received, context, query, declared)
-        if has_compose_meaning(args) and not (query.previous or query.revision):
+        if reports_as_compose(args) and not (query.previous or query.revision):
             batches = _drop_replaced(batches, context, query.project, names)
         async for lines in batches:
             printer.widen_prefix(lines)

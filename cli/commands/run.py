@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 from typing import Any, Final
 
-from dray.cli.base.arguments import add_compose_flags, has_compose_meaning
+from dray.cli.base.arguments import add_compose_flags, reports_as_compose
 from dray.cli.base.context import Context
 from dray.errors import InvalidRequest, UsageError
 
@@ -136,7 +136,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
                     prepared,
                     options,
                     is_detached=args.detach,
-                    is_compose=has_compose_meaning(args),
+                    is_compose=reports_as_compose(args),
                 )
             )
     except asyncio.CancelledError:

@@ -15,7 +15,7 @@ from dray.cli.base.arguments import (
     add_compose_flags,
     add_format_flag,
     add_wait_flags,
-    has_compose_meaning,
+    reports_as_compose,
 )
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
@@ -66,7 +66,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
             services=names,
             scales=[(name, replicas[name]) for name in names if name in replicas],
             no_deps=True,
-            detach=args.detach or has_compose_meaning(args),  # else that would follow the logs
+            detach=args.detach or reports_as_compose(args),  # else that would follow the logs
         )
         if status or not others:
             return status

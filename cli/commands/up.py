@@ -21,10 +21,10 @@ from dray.cli.base.arguments import (
     add_format_flag,
     add_show_values_flag,
     add_stop_flags,
-    has_compose_meaning,
     parse_duration_s,
     parse_scale_argument,
     read_stop_grace_s,
+    reports_as_compose,
     select_files,
 )
 from dray.cli.base.context import Context
@@ -230,7 +230,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
     from dray.deploy.deployment import Deployment
     from dray.deploy.options import DeployOptions
 
-    args.detach = args.detach and not (args.wait or has_compose_meaning(args))
+    args.detach = args.detach and not (args.wait or reports_as_compose(args))
     options = DeployOptions(
         services=args.services,
         no_deps=args.no_deps,
@@ -418,7 +418,7 @@ async def _confirm_deployment(
         from dray.cli.workflows.services.created import check_created_containers
 
         status = status or await check_created_containers(client, context, project.name, reply)
-    is_awaited = args.wait or not (args.detach or args.no_start or has_compose_meaning(args))
+    is_awaited = args.wait or not (args.detach or args.no_start or reports_as_compose(args))
     await deployment.warn_if_unprotected(client, wait=is_awaited)
     if proxies is not None and not args.detach:
         from dray.cli.workflows.ingress import auto_enable

@@ -101,7 +101,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "daemon": "run this node's daemons, on a host without systemd",
         "scheduler": "run a scheduler on this host",
         "docker-api": "serve the Docker API of the whole cluster",
-        "compose": "run a command of docker compose, with Compose's meaning",
+        "compose": "run a command of docker compose, with Compose's output",
         "import": "take over a running Compose project, or the stacks of a Swarm",
         "export": "hand a project's data back to Docker Compose",
         "secure": "add certificates to a cluster that has none",

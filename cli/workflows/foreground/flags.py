@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.base.arguments import DEFAULT_WAIT_TIMEOUT, has_compose_meaning, parse_duration_s
+from dray.cli.base.arguments import DEFAULT_WAIT_TIMEOUT, parse_duration_s, reports_as_compose
 from dray.errors import UsageError
 
 
@@ -44,7 +44,7 @@ def check_attach_flags(args: argparse.Namespace) -> bool:
     formats_logs = args.no_attach or args.no_log_prefix or args.timestamps
     is_background = args.detach or args.wait
     is_attached = aborts or args.attach or args.attach_dependencies
-    is_compose = has_compose_meaning(args)
+    is_compose = reports_as_compose(args)
     is_default = is_compose and not (args.watch or args.no_start)
     if not (is_attached or ((formats_logs or is_default) and not is_background)):
         return False

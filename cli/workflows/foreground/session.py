@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.base.arguments import has_compose_meaning
+from dray.cli.base.arguments import reports_as_compose
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.views.log_lines import LogLineFormatter
@@ -51,7 +51,7 @@ class Foreground:
             has_prefix=not args.no_log_prefix,
             has_time=args.timestamps,
             is_color=context.is_color and context.out.isatty(),
-            container_names=names if has_compose_meaning(args) else None,
+            container_names=names if reports_as_compose(args) else None,
         )
         self._logs = LogPrinter(client, context, LogQuery(self._project, attached), formatter)
         self._earlier: Sequence[Task] = ()
@@ -97,7 +97,7 @@ class Foreground:
         else:
             if never_ran := self._list_never_ran(poller):
                 warn(f"{min(never_ran)} did not run; see `dray ps -a -p {self._project}`")
-            elif has_compose_meaning(self._args) and not policy.code_from:
+            elif reports_as_compose(self._args) and not policy.code_from:
                 return ExitCode.CONVERGED  # the exits have been printed
             elif status and not policy.code_from:
                 warn(f"a container has failed, which counts as exit code {status:d}")
@@ -113,7 +113,7 @@ class Foreground:
     def _list_never_ran(self, poller: ExitPoller) -> frozenset[str]:
         """Return the monitored services of which no exit was seen."""
         names = self._policy.monitored - {ended.slot.service for ended in self._exits}
-        if has_compose_meaning(self._args) and not self._policy.code_from:
+        if reports_as_compose(self._args) and not self._policy.code_from:
             # A unit's `stop` or `down` may come before a poll has seen the container.
             names &= {n for n, item in poller.services.items() if not item.record.spec.is_stopped}
         return names

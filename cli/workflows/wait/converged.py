@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.arguments import has_compose_meaning
+from dray.cli.base.arguments import reports_as_compose
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import OutputFormat
 from dray.cli.views.changes import ChangesView, change_summary_lines
@@ -91,7 +91,7 @@ async def report_changes_and_wait(
 
 def track_starts(args: argparse.Namespace, replaced: Collection[str] = ()) -> StartTracker | None:
     """Return what ends the wait of `dray compose` once the containers have started."""
-    if not has_compose_meaning(args):
+    if not reports_as_compose(args):
         return None
     return StartTracker(replaced, needs_health=getattr(args, "wait", False))
 
