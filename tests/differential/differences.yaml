@@ -28,17 +28,10 @@ usage-errors-are-2:
 
 up-waits-until-its-timeout:
   scope: own
-  compose: "`up --wait` fails with 1 as soon as a container is unhealthy; `--timeout` is the time to stop"
+  compose: "`up --wait` fails with 1 as soon as a container is unhealthy"
   dray: waits until `--timeout` or `--wait-timeout`, then exits with 4
   reason: the container may recover
   says: not done after
-
-completed-services-do-not-run-again:
-  scope: own
-  compose: every `up` starts exited containers again, and `run` those of its dependencies
-  dray: only after a change, with `--force-recreate`, or in the foreground once all replicas have exited
-  reason: an unchanged file changes nothing, and a seed job must not overwrite data
-  says: not run again
 
 job-container-is-removed:
   compose: keeps the exited container of a service that others wait for to complete
@@ -67,10 +60,24 @@ jobs-and-global-services-do-not-stop:
   reason: a stop scales to 0 replicas, which these modes cannot
   says: cannot be stopped
 
+other-files-need-a-name:
+  scope: commands
+  compose: "`up` replaces services with whichever files it is given"
+  dray: "[asks, or refuses](../guides/staging-and-production.md#deploying-to-the-wrong-project), if their deployed files are left out and only the directory names the project"
+  reason: a forgotten `-f prod.yaml` must not replace production
+  says: only the directory says
+
+running-migration-is-awaited:
+  scope: commands
+  compose: "`up` stops a running migration that has changed"
+  dray: waits for its end, and then runs the new one
+  reason: half a migration damages data
+  says: waiting
+
 failed-update-is-rolled-back:
   scope: commands
-  compose: replaces all changed containers at once, and leaves failed ones
-  dray: "[updates them in turn](../concepts/rolling-updates.md); after a failure it rolls back and fails (`dray up` with 3)"
+  compose: replaces or restarts all containers of a service at once, and leaves failed ones
+  dray: "[takes them in turn](../concepts/rolling-updates.md); after a failed update it rolls back and fails (`dray up` with 3)"
   reason: the service stays available
   says: rolled back
 
@@ -129,36 +136,24 @@ run-keeps-replicas:
 run-keeps-other-deployment:
   scope: commands
   compose: "`run` recreates changed dependencies, and applies the default files, whichever files `up` was given"
-  dray: warns, and keeps running dependencies; after other files, `dray run` runs the deployed service, unless `-f` is given
+  dray: warns, and keeps deployed dependencies; from another repository or directory, it runs the deployed service, unless `-f` is given
   reason: a development file must not replace a production database
   says: as deployed
 
 
 # --- down, stop, start, restart, scale ---
 
-restart-replaces-containers:
-  scope: own
-  compose: "`restart` keeps the container, with its own files"
-  dray: "[replaces it](#stopping-and-starting) in a rolling update, unless you add `--in-place`"
-  reason: the other replicas keep serving
-  says: "`dray restart --in-place` keeps the containers"
-stopped-services-stay-stopped:
-  scope: own
-  compose: "`scale` starts stopped dependencies, and `restart` all stopped services"
-  dray: starts only those that you name
-  reason: a database may be stopped for maintenance
-  says: stays stopped
 renamed-network-replaces-containers:
   compose: restarts the containers of a renamed network, and on Docker 20.10 loses their service names
   dray: replaces them, and the names resolve
   reason: every change is a rolling update
   says: 'replaced .*\n +networks\.\S+\.name'
-scale-acts-on-the-deployment:
-  scope: own
-  compose: "`scale` also applies the file, even before the first `up`"
-  dray: changes only the number of replicas; `up --scale` does both
-  reason: scaling must not deploy an unfinished edit
-  says: scale does not apply the file
+scale-spares-running-services:
+  scope: commands
+  compose: "`scale` also applies the file to the containers that run"
+  dray: applies it only to stopped and new services, without a message; `up --scale` does both
+  reason: an unfinished edit must not replace healthy containers
+  says: ""
 container-name-is-shared:
   compose: refuses several replicas with a `container_name`
   dray: warns, and makes it a DNS name of the service
@@ -174,18 +169,6 @@ pre-stop-always-runs:
   dray: runs it before every planned stop
   reason: a rolling update must hand over the work
   says: pre_stop also runs
-whole-project-is-affected:
-  scope: own
-  compose: "`down`, `stop`, `start` and `restart` skip orphans and inactive profiles"
-  dray: includes and names them; `down -v` keeps their volumes
-  reason: these commands act on the deployed project, also without its file
-  says: includes orphans and services of inactive
-volumes-of-one-service-stay:
-  scope: own
-  compose: "`down -v SERVICE` removes the service's volumes"
-  dray: refuses it
-  reason: the rest of the project still declares them; `volume rm` removes one
-  says: not of single services
 anonymous-volumes-survive-down:
   scope: commands
   compose: "`up` after `down` creates new anonymous volumes"
@@ -270,7 +253,7 @@ create-makes-no-container:
 scaling-up-updates:
   scope: commands
   compose: "`up --no-recreate --scale web=2` starts a changed service beside its old container"
-  dray: also replaces the old container, in a rolling update; only `dray up` keeps the old definition
+  dray: also replaces the old container, in a rolling update
   reason: a service has one definition, and scripts use these flags to deploy without downtime
   says: replaced
 
@@ -288,13 +271,6 @@ removed-service-keeps-its-volume:
   reason: "`docker volume prune` must not delete the data of a deployed project"
   says: in use
 
-no-pause:
-  scope: commands
-  compose: "`pause` freezes containers, for example while a script copies their volumes"
-  dray: refuses it; use `stop` and `start`, or [dray's backups](../guides/backups.md), which pause for a moment
-  reason: a frozen replica serves nothing, and the cluster would not replace it
-  says: cannot be paused
-
 ls-has-relative-paths:
   scope: commands
   compose: "`ls` has the absolute paths of the Compose files"
@@ -308,13 +284,6 @@ reload-sees-the-copy:
   dray: sends the signal and fails, because the containers have a copy; use `restart` or `up`
   reason: a revision names the contents of its read-only files
   says: keep their copy of
-
-kill-is-a-stop:
-  scope: commands
-  compose: "`kill` sends only SIGKILL"
-  dray: stops the service as `stop -t 0` does, with `pre_stop` and the stop signal first
-  reason: the cluster would restart a container that was only killed
-  says: stopping
 
 
 # --- names, and what a container sees ---
@@ -367,12 +336,6 @@ client-proxies-are-not-passed:
   reason: containers would be replaced whenever another user deploys
   says: do not get the proxies
 
-empty-command-is-empty:
-  compose: "runs the image's command for `command: []`"
-  dray: runs only the image's entrypoint, and warns
-  reason: the Compose Specification says so
-  says: empty command of
-
 file-mode-is-not-copied:
   compose: mounts the `file` of a config or secret with its owner and mode
   dray: applies `uid`, `gid` and `mode` (0444), and warns if the file is executable
@@ -381,12 +344,6 @@ file-mode-is-not-copied:
 
 
 # --- files on other nodes ---
-
-local-images-are-not-followed:
-  compose: runs an image that was built outside the file, and replaces containers after a rebuild
-  dray: runs each node's own copy. After a rebuild on a container's node, `dray compose up` replaces it, and `dray up` warns
-  reason: only images with `build` are sent, and named by their content
-  says: that alone replaces no container
 
 local-files-are-copied:
   compose: mounts a local file, so containers see an edit at once

@@ -88,8 +88,7 @@ local-image-without-a-build:
   files: *versioned
   steps:
     - docker build -q -t $PROJECT-app app >&2; compose up --wait >&2
-    - do: echo 2 >app/v; docker build -q -t $PROJECT-app app >&2; compose up --wait >&2
-      differs: {local-images-are-not-followed: [containers]}
+    - echo 2 >app/v; docker build -q -t $PROJECT-app app >&2; compose up --wait >&2
     - compose up --wait --force-recreate >&2 && compose exec -T web cat /v
 
 build-of-a-named-service-spares-the-others:

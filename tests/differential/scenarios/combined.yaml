@@ -156,7 +156,7 @@ service-joins-and-leaves-a-network:
   steps:
     - compose -f compose.yaml -f join.yaml up --wait
     - compose exec web ping -c1 -W5 db >/dev/null
-    - compose up --wait
+    - compose -p $PROJECT up --wait
     - compose exec web ping -c1 -W2 db >/dev/null
 
 unused-external-resources-need-not-exist:
@@ -221,9 +221,9 @@ scale-does-not-read-the-file:
       db: {<<: *idle, container_name: "${PROJECT}-db"}
       web: {<<: *idle, environment: [RELEASE], depends_on: [db]}
   steps:
-    - {do: compose scale web=1, differs: {scale-acts-on-the-deployment: [exit, containers]}}
-    - {do: compose up --wait, differs: {scale-acts-on-the-deployment: [containers]}}
-    - {do: RELEASE=2 compose scale web=2, differs: {scale-acts-on-the-deployment: [containers]}}
+    - compose scale web=1
+    - compose up --wait
+    - {do: RELEASE=2 compose scale web=2, differs: {scale-spares-running-services: [containers]}}
     - compose run --rm db true
     - {do: compose scale db=2, differs: {container-name-is-shared: [exit, containers]}}
 

@@ -57,7 +57,7 @@ compose-commands-spare-orphans-and-profiles:
     - compose start
     - compose restart
     - compose down -v
-    - {do: compose kill --remove-orphans, differs: {kill-is-a-stop: [containers]}}
+    - compose kill --remove-orphans
     - compose --profile debug down --remove-orphans
 
 compose-commands-accept-a-missing-project:
@@ -98,7 +98,7 @@ compose-kill-and-rm:
   steps:
     - compose up -d; compose exec web touch /cache/old; eventually sh -c 'compose logs web | grep ready'
     - compose kill -s HUP web; eventually sh -c 'compose logs web | grep hup'
-    - {do: compose kill db, differs: {kill-is-a-stop: [containers]}}
+    - compose kill db
     - compose rm -f >&2
     - compose rm --stop -v -f web >&2
     - compose up -d; compose exec web ls /cache

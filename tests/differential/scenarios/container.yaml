@@ -51,7 +51,7 @@ empty-command:
   compose:
     services: {app: {image: "dray-test/web:1", init: true, command: []}}
   steps:
-    - {do: compose up --wait, differs: {empty-command-is-empty: [exit, containers]}}
+    - compose up --wait
 
 tty-and-stdin-open-keep-a-shell-running:
   compose:

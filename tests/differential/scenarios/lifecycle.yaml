@@ -4,7 +4,6 @@ x-slow: &slow
   command: [sh, -c, "trap 'sleep 3; echo clean >>/data/exit; exit' TERM; echo >/data/started; sleep 9999 & wait"]
   volumes: ["data:/data"]
 x-stored: &stored {<<: *idle, volumes: ["data:/data"]}
-x-new: &new {differs: {restart-replaces-containers: [containers]}}
 
 # --- hooks ---
 
@@ -138,7 +137,7 @@ down-v-of-one-service:
   compose: {services: {db: {<<: *idle, volumes: ["data:/data"]}, web: *idle}, volumes: {data: }}
   steps:
     - compose up --wait >&2 && compose exec db touch /data/rows
-    - {do: compose down -v db, differs: {volumes-of-one-service-stay: [exit, containers, volumes]}}
+    - compose down -v db
 
 down-of-a-dependency:
   compose: *pair
@@ -161,8 +160,8 @@ down-without-the-profile:
   steps:
     - compose --profile tools up --wait
     - compose exec tool touch /data/rows /anonymous/rows
-    - {do: compose down -v, differs: {whole-project-is-affected: [containers]}}
-    - {do: compose --profile tools up --wait tool, differs: {whole-project-is-affected: [containers]}}
+    - compose down -v
+    - compose --profile tools up --wait tool
     - compose exec tool ls /data /anonymous
 
 down-removes-orphans-on-request:
@@ -185,9 +184,9 @@ stop-and-start-follow-dependencies:
     - compose stop -t 0 app
     - {do: compose start, order: true}
     - compose stop db
-    - {do: compose scale app=2, differs: {stopped-services-stay-stopped: [containers]}}
+    - compose scale app=2
 
-restart-keeps-only-volumes:
+restart-keeps-the-containers:
   compose:
     services:
       db: {<<: *idle, volumes: [/anonymous]}
@@ -196,12 +195,12 @@ restart-keeps-only-volumes:
   steps:
     - compose up --wait
     - compose exec db touch /anonymous/rows /own
-    - {<<: *new, do: compose restart --no-deps db, order: true}
-    - {<<: *new, do: compose restart -t 20 db, order: true}
+    - {do: compose restart --no-deps db, order: true}
+    - {do: compose restart -t 20 db, order: true}
     - compose stop db
-    - {<<: *new, do: compose restart --no-deps db, order: true}
+    - {do: compose restart --no-deps db, order: true}
     - compose exec db ls /anonymous
-    - {do: compose exec db test -e /own, differs: {restart-replaces-containers: [exit]}}
+    - compose exec db test -e /own
     - 'echo "networks: {default: {name: $PROJECT-new}}" >>compose.yaml'
     - {do: compose up --wait, differs: {renamed-network-replaces-containers: [containers]}}
     - {do: compose exec app nslookup -type=a db. >/dev/null, differs: {renamed-network-replaces-containers: [exit]}}

@@ -201,7 +201,7 @@ run-after-up-with-other-files:
     pair.yaml: {services: {db: *idle, web: {<<: *idle, depends_on: [db]}}}
   steps:
     - compose -f compose.yaml -f prod.yaml up --wait
-    - {do: "compose run --rm app sh -c 'echo $STAGE'", differs: {run-keeps-other-deployment: [stdout]}}
+    - compose run --rm app sh -c 'echo $STAGE'
     - compose -f pair.yaml -p $PROJECT-b up --wait --scale db=2 db
     - {do: compose -f pair.yaml -p $PROJECT-b run --rm web true, differs: {run-keeps-replicas: [containers]}}
 
@@ -233,7 +233,7 @@ run-after-a-completed-dependency:
     volumes: {data: }
   steps:
     - {do: compose run --rm app, differs: {job-container-is-removed: [containers]}}
-    - {do: compose run --rm app, differs: {completed-services-do-not-run-again: [stdout, containers, volumes]}}
+    - compose run --rm app
 
 run-of-a-service-with-labels-and-a-health-check:
   compose:

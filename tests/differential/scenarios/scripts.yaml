@@ -412,8 +412,7 @@ further-13:
   files: *files
   steps:
     - *start
-    - do: compose pause; for v in $(docker volume ls -q | grep ^$PROJECT); do docker run --rm -v $v:/d dray-test/busybox:1 cat /d/table; done; compose unpause
-      differs: {no-pause: [exit]}
+    - compose pause; for v in $(docker volume ls -q | grep ^$PROJECT); do docker run --rm -v $v:/d dray-test/busybox:1 cat /d/table; done; compose unpause
 
 # robert0714/redmiine-docker-compose, README.md (a unit)
 further-14:
@@ -436,7 +435,8 @@ further-16:
   files: {<<: *files, backup/dump: "restored\n", restore.yaml: {services: {db: {<<: *db, volumes: ["data:/data", "./backup:/backup"]}}, volumes: {data: {}}}}
   steps:
     - *start
-    - compose -f restore.yaml up -d db; terminal compose -f restore.yaml exec -it db cp /backup/dump /data/table >&2; compose -f restore.yaml down
+    - do: compose -f restore.yaml up -d db; terminal compose -f restore.yaml exec -it db cp /backup/dump /data/table >&2; compose -f restore.yaml down
+      differs: {other-files-need-a-name: [volumes]}
 
 # fake364/faketerest, scripts/run_project.sh
 further-17:

@@ -449,8 +449,19 @@ up-keeps-what-has-completed-or-served:
   steps:
     - CODE=3 bash ci --wait --wait-timeout 15
     - {do: compose up --wait, differs: {job-container-is-removed: [containers]}}
-    - {do: compose up --wait, differs: {completed-services-do-not-run-again: [containers]}}
+    - compose up --wait
     - {do: DO=false compose up --wait --no-deps web, differs: {failed-update-is-rolled-back: [exit, containers]}}
+
+up-changes-a-running-migration:
+  compose:
+    services:
+      migrate: {<<: *box, command: [sh, -c, "echo begin ${V:-1} >>/d/log; sleep ${FOR:-20}; echo end ${V:-1} >>/d/log"], volumes: ["data:/d"]}
+      web: {<<: *idle, depends_on: {migrate: *completed}}
+    volumes: {data: {}}
+  steps:
+    - do: compose up -d migrate >&2; eventually compose exec -T migrate grep -q begin /d/log; V=2 FOR=0 compose up --wait >&2
+      ignore: [containers]
+      differs: {running-migration-is-awaited: [volumes]}
 
 stopped-or-failed-containers-are-no-success:
   compose:
@@ -476,10 +487,10 @@ up-with-one-exited-replica:
   steps:
     - compose up --wait
     - {do: "compose exec -T --index 2 web sh -c 'echo 0 > /code'", settle: true}
-    - {do: compose up --exit-code-from tests tests, differs: {completed-services-do-not-run-again: [containers]}}
+    - compose up --exit-code-from tests tests
     - compose up --wait --force-recreate
     - {do: "compose exec -T --index 2 web sh -c 'sleep 6; echo 3 > /code'", settle: true}
-    - {do: compose up --wait, differs: {completed-services-do-not-run-again: [containers, exit]}}
+    - compose up --wait
 
 up-aborts-beside-a-job-and-a-global-service:
   compose:
