@@ -40,10 +40,6 @@ ASLEEP_UNTIL_UNIX_S: Final = 253_370_764_800.0
 """The next attempt time of a task scaled to zero: the year 9999, unless a client connects."""
 
 PORT_TIMEOUT_S: Final = 900.0
-
-# How a report's reason begins after a user has stopped or paused its container with Docker.
-USER_STOP_REASON: Final = "it was stopped with `docker stop`"
-PAUSE_REASON: Final = "its container is paused"
 """How long a task without a health check may take to listen, before it counts as unhealthy."""
 
 NO_EPOCH: Final = Epoch(0, 0)
@@ -219,6 +215,9 @@ class AttemptReport:
         container_number: The number in the name, the labels and the log lines of its container; 0:
             that of the attempt.
         has_run_well: The task's container has been started again after a run that went well.
+        is_stopped_by_user: A user has ended the attempt with Docker, which is no failure of its
+            program.
+        is_paused: A user has paused the task's container.
     """
 
     task_id: TaskId
@@ -244,6 +243,8 @@ class AttemptReport:
     has_hook_failed: bool = False
     container_number: int = 0
     has_run_well: bool = False
+    is_stopped_by_user: bool = False
+    is_paused: bool = False
 
     @property
     def awaits_ports(self) -> bool:
@@ -251,16 +252,6 @@ class AttemptReport:
         return (
             self.ports is not None and bool(self.ports.missing) and self.health is not Health.NONE
         )
-
-    @property
-    def is_stopped_by_user(self) -> bool:
-        """Whether a user has ended the attempt with Docker, which is no failure of its program."""
-        return self.state is AttemptState.FAILED and self.reason.startswith(USER_STOP_REASON)
-
-    @property
-    def is_paused(self) -> bool:
-        """Whether a user has paused the container."""
-        return self.state is AttemptState.RUNNING and self.reason.startswith(PAUSE_REASON)
 
     @property
     def is_asleep(self) -> bool:

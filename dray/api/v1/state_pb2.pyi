@@ -608,6 +608,8 @@ class AttemptReport(_message.Message):
     HAS_HOOK_FAILED_FIELD_NUMBER: _builtins.int
     CONTAINER_NUMBER_FIELD_NUMBER: _builtins.int
     HAS_RUN_WELL_FIELD_NUMBER: _builtins.int
+    IS_STOPPED_BY_USER_FIELD_NUMBER: _builtins.int
+    IS_PAUSED_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task. Refused when absent."""
     attempt: _builtins.int
@@ -654,6 +656,10 @@ class AttemptReport(_message.Message):
     """The number in the name, the labels and the log lines of its container; 0: that of the attempt."""
     has_run_well: _builtins.bool
     """The task's container has been started again after a run that went well."""
+    is_stopped_by_user: _builtins.bool
+    """Whether a user has ended the attempt with Docker, which is no failure of its program."""
+    is_paused: _builtins.bool
+    """Whether a user has paused the task's container."""
     @_builtins.property
     def short_runs_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """How many seconds its last containers ran that ended early one after another, oldest first; at
@@ -690,10 +696,12 @@ class AttemptReport(_message.Message):
         has_hook_failed: _builtins.bool = ...,
         container_number: _builtins.int = ...,
         has_run_well: _builtins.bool = ...,
+        is_stopped_by_user: _builtins.bool = ...,
+        is_paused: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code", "ports", b"ports"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "awaits_successor", b"awaits_successor", "container_id", b"container_id", "container_number", b"container_number", "exit_code", b"exit_code", "has_hook_failed", b"has_hook_failed", "has_run_well", b"has_run_well", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "is_rebooted", b"is_rebooted", "next_attempt_unix_s", b"next_attempt_unix_s", "ports", b"ports", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "awaits_successor", b"awaits_successor", "container_id", b"container_id", "container_number", b"container_number", "exit_code", b"exit_code", "has_hook_failed", b"has_hook_failed", "has_run_well", b"has_run_well", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "is_paused", b"is_paused", "is_rebooted", b"is_rebooted", "is_stopped_by_user", b"is_stopped_by_user", "next_attempt_unix_s", b"next_attempt_unix_s", "ports", b"ports", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015

@@ -225,4 +225,5 @@ def build_attempt_report(state: TaskState) -> AttemptReport:
         has_hook_failed=state.state is AttemptState.STOPPED and bool(state.reason),
         container_number=state.container_number if state.number_offset else 0,
         has_run_well=state.has_run_well,
+        is_stopped_by_user=state.is_stopped_by_user and state.state is AttemptState.FAILED,
     )

@@ -8,7 +8,6 @@ from typing import Final, TypeAlias
 from dray.model import (
     Health,
 )
-from dray.model.task import USER_STOP_REASON
 from dray.node.agent.core.stop_gate import (
     REASON_BY_CAUSE,
     StopCause,
@@ -246,7 +245,9 @@ def format_exit_reason(event: ContainerExited) -> str:
 
 def _describe_exit(event: ContainerExited) -> str:
     if event.is_stopped_by_user:
-        return f"{USER_STOP_REASON} or `kill`; `docker start` or `dray start` starts it"
+        return (
+            ("it was stopped with `docker stop` or `kill`; `docker start` or `dray start` starts it")
+        )
     if event.is_reboot:
         return REASON_BY_CAUSE[StopCause.MACHINE]
     if event.has_lease_expired:

@@ -33,7 +33,6 @@ from dray.model import (
     UnhealthyAction,
     has_data,
 )
-from dray.model.task import PAUSE_REASON
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.port_check import may_need_ports
@@ -401,8 +400,11 @@ class TaskTable:
         """Return a task's report, which is never ahead of the persisted state."""
         held, state = self._frozen_reports.get(task_id), entry.state
         correction = self.report_overrides.get(state.container_id)
-        if correction is None and state.container_id in self.paused_container_ids:
-            reason = f"{PAUSE_REASON}; run `docker unpause {state.container_id[:12]}` there"
+        is_paused = correction is None and state.container_id in self.paused_container_ids
+        if is_paused:
+            reason = (
+                f"its container is paused; run `docker unpause {state.container_id[:12]}` there"
+            )
             correction = ReportOverride(Health.UNHEALTHY, reason)
         if correction is None and task_id in self._publication_errors:
             reason = f"its endpoint could not be published: {self._publication_errors[task_id]}"
@@ -413,6 +415,7 @@ class TaskTable:
                 health=correction.health,
                 reason=correction.reason,
                 is_rebooted=correction.is_rebooted,
+                is_paused=is_paused,
             )
         if held is None or state.is_finished or not state.is_wanted:
             return entry.report

@@ -17,7 +17,6 @@ from dray.model import (
     NodeCondition,
     ServiceKey,
 )
-from dray.model.task import PAUSE_REASON
 from dray.scheduler.planning import reasons
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reason_text import describe, describe_all, describe_volume_loss
@@ -164,7 +163,7 @@ def _blame_user(key: ServiceKey, task: Task, report: AttemptReport) -> Cause:
     container, where = report.container_id[:12], f"on {task.node_name}"
     if report.is_paused:
         resume = suggest(f"docker unpause {container}", where)
-        return Cause("is paused", PAUSE_REASON, (resume,), may_follow_update=False)
+        return Cause("is paused", "its container is paused", (resume,), may_follow_update=False)
     actions = (
         suggest(f"dray start {key.project}/{key.service}", "start it again"),
         suggest(f"docker start {container}", f"the same, {where}"),

@@ -33,7 +33,6 @@ from dray.model import (
     TaskPorts,
     TaskUsage,
 )
-from dray.model.task import PAUSE_REASON, USER_STOP_REASON
 from dray.scheduler.features.alerts.core.messages import build_message, omit_output
 from dray.scheduler.features.alerts.core.tracking import ProblemTracker
 from dray.scheduler.features.alerts.loop import list_symptoms
@@ -130,16 +129,12 @@ FAILURES = [
     ({"report": LOOPING}, "shop/web keeps crashing", "dray logs shop/web"),
     ({"report": CRASHED}, "shop/web has failed and is not restarted", "dray logs shop/web"),
     (
-        {"report": replace(CRASHED, reason=USER_STOP_REASON)},
+        {"report": replace(CRASHED, is_stopped_by_user=True)},
         "shop/web was stopped with Docker",
         "dray start shop/web",
     ),
     (
-        {
-            "report": replace(
-                RUNNING, health=Health.UNHEALTHY, reason=PAUSE_REASON, container_id="c"
-            )
-        },
+        {"report": replace(RUNNING, health=Health.UNHEALTHY, is_paused=True, container_id="c")},
         "shop/web is paused",
         "docker unpause c",
     ),

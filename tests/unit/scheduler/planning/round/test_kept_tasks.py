@@ -15,7 +15,6 @@ from dray.model import (
     ServiceKey,
     VolumeLoss,
 )
-from dray.model.task import USER_STOP_REASON
 from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning import reasons
@@ -56,7 +55,7 @@ class Cluster(Leader):
                 1,
                 self.exits.get(task_id, report.state),
                 container_id="c",
-                **self.exit_fields,
+                **(self.exit_fields if task_id in self.exits else {}),
             )
             for task_id, report in observed.attempts.items()
         }
@@ -531,7 +530,7 @@ def test_a_later_revision_starts_only_the_replica_that_docker_has_stopped(
     before = cluster.locate()
     stopped = min(before)
     cluster.exits = {stopped: AttemptState.FAILED}
-    cluster.exit_fields = {"reason": USER_STOP_REASON, "since_unix_s": 600.0}
+    cluster.exit_fields = {"is_stopped_by_user": True, "since_unix_s": 600.0}
     cluster.revise(created_unix_s=created_unix_s)
     steps = [step for _ in range(24) for step in cluster.round().steps]
     resumed = [step.action.task_id for step in steps if getattr(step.action, "kept", None)]
