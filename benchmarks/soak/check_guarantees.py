@@ -49,7 +49,7 @@ GRANT_SURVIVES_S: Final = 6.0
 DRAIN_S: Final = 13.0
 # A hung engine that resumes runs a queued start, and the stop that was queued behind it, at once.
 QUEUED_STOP_S: Final = 1.0
-UNDO_START_S: Final = 3.0  # for a node to kill a replaced container that Docker has started
+UNDO_START_S: Final = 5.0  # for a node to kill a replaced container that Docker has started
 REPAIR_S: Final = 45.0  # to detect a loss, pull the image, start, and pass a health check
 _DAEMON_LOSSES: Final = (Kind.KILL_DRAY, Kind.STARVE_CPU)  # a stalled one is given up after 30 s
 _TIMEOUT: Final = re.compile(r"timed out|timeout|HTTP 50[234]", re.IGNORECASE)  # or a proxy's

@@ -19,7 +19,11 @@ from tests.lab.images import BUSYBOX
 from tests.lab.volume_plugin import serve_volume_plugin
 
 _DELAY_S_MAX: Final = 3.0  # about as long as a deployment takes to stop the old container
-_SEQUENCES: Final = (("restart",), ("stop", "start"), ("kill", "start"), ("restart", "start"))
+# After `wait`, the next command meets the container that the deployment has just stopped.
+_SEQUENCES: Final = (
+    *(("restart",), ("stop", "start"), ("kill", "start")),
+    *(("wait", "start"), ("wait", "restart")),
+)
 # It asks for an overlap, and goes on writing for a second after its stop signal.
 _FILE: Final = """\
 name: {name}
@@ -41,7 +45,7 @@ volumes:
 def running_journal(cluster: Cluster) -> Iterator[None]:
     """Deploy the journal, and serve its share until the end of the block."""
     with serve_volume_plugin(cluster.hosts, "share", "global"):
-        cluster.require("up", "-f", str(_write_file(cluster, 1)))
+        cluster.require("up", "-f", str(_write_file(cluster, "1")))
         yield
 
 
@@ -50,18 +54,20 @@ def disturb_deployment(
 ) -> str:
     """Run plain `docker` commands on the old container during an update; return which ones."""
     commands = rng.choice(_SEQUENCES)
-    up = ("up", "-f", str(_write_file(cluster, release)), "--timeout", "30s")
+    up = ("up", "-f", str(_write_file(cluster, f"{release}a")), "--timeout", "30s")
     with ThreadPoolExecutor(1) as pool:
         deployment = pool.submit(cluster.dray, *up)
         for command in commands:
-            cluster.sleep(rng.uniform(0, _DELAY_S_MAX))
-            host.exec(["docker", command, container], check=False)  # it may be gone by now
+            cluster.sleep(0 if "wait" in commands else rng.uniform(0, _DELAY_S_MAX))
+            # The container may be gone by now, and a deployment that fails does not stop it.
+            host.exec(["timeout", "30", "docker", command, container], check=False)
         deployment.result()
-    cluster.dray(*up)  # whatever the commands have left stopped runs again
+    _write_file(cluster, f"{release}b")
+    cluster.dray(*up)  # an undisturbed update, which also starts what the commands left stopped
     return " and ".join(commands)
 
 
-def _write_file(cluster: Cluster, release: int) -> Path:
+def _write_file(cluster: Cluster, release: str) -> Path:
     path = cluster.home / JOURNAL / "compose.yaml"
     path.parent.mkdir(exist_ok=True)
     path.write_text(_FILE.format(name=JOURNAL, image=BUSYBOX.reference, release=release))
