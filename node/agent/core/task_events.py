@@ -245,9 +245,8 @@ def format_exit_reason(event: ContainerExited) -> str:
 
 def _describe_exit(event: ContainerExited) -> str:
     if event.is_stopped_by_user:
-        return (
-            ("it was stopped with `docker stop` or `kill`; `docker start` or `dray start` starts it")
-        )
+        hint = "`docker start` or `dray start` starts it"
+        return f"it was stopped with `docker stop` or `kill`; {hint}"
     if event.is_reboot:
         return REASON_BY_CAUSE[StopCause.MACHINE]
     if event.has_lease_expired:
