@@ -73,7 +73,7 @@ async def _start_services(
         wait_and_report_outcome,
     )
     from dray.deploy.rollout.progress import RolloutTracker
-    from dray.model import ServiceModeKind
+    from dray.model import JOB_KINDS
 
     async with open_client(context) as client:
         deployed = await fetch_services(client, project)
@@ -89,7 +89,7 @@ async def _start_services(
         started = [*replicas, *exited]
         _check_dependencies(deployed, started)
         for name in dict.fromkeys((*names, *find_dependencies(deployed, started))):
-            _warn_if_not_startable(context, deployed[name], is_named=name in names)
+            _warn_if_not_startable(context, deployed[name])
         status = ExitCode.CONVERGED
         view = await _write_starts(client, context, project, replicas, exited)
         if view.changes:
@@ -102,7 +102,7 @@ async def _start_services(
         active = {
             name: service.record.revision
             for name, service in services.items()
-            if service.record.spec.mode.kind is ServiceModeKind.REPLICATED
+            if service.record.spec.mode.kind not in JOB_KINDS
             and not (service.record.spec.is_stopped or service.is_converged or name in started)
         }
         if status or args.detach or not active:
@@ -113,7 +113,7 @@ async def _start_services(
 
 
 def _check_dependencies(deployed: Mapping[str, Service], started: Iterable[str]) -> None:
-    """Refuse to start a service without a job that it waits for, which `create` has left out."""
+    """Refuse to start a service without a job that it waits for."""
     from dray.model import DependencyCondition
 
     for name in started:
@@ -153,7 +153,7 @@ async def _choose_replicas(
 async def _fetch_previous_replicas(client: Client, project: str, service: str) -> int:
     """Return how many replicas a service had when it last had any; 0: never."""
     revisions = (await client.list_revisions(project, service)).revisions
-    return next(filter(None, (revision.spec.mode.replicas for revision in revisions)), 0)
+    return next(filter(None, (revision.spec.scale for revision in revisions)), 0)
 
 
 def _count_exited(service: Service) -> int:
@@ -180,8 +180,8 @@ def _has_stopped_replicas(service: Service) -> bool:
     return is_any and spec.is_scalable and not (spec.is_stopped or _has_exited(service))
 
 
-def _warn_if_not_startable(context: Context, service: Service, *, is_named: bool) -> None:
-    from dray.model import GLOBAL_KINDS, JOB_KINDS
+def _warn_if_not_startable(context: Context, service: Service) -> None:
+    from dray.model import JOB_KINDS
 
     spec = service.record.spec
     target = f"{service.record.project}/{spec.name}"
@@ -193,8 +193,6 @@ def _warn_if_not_startable(context: Context, service: Service, *, is_named: bool
     elif _count_exited(service):
         hint = f"`dray restart {target}` restarts all"
         context.warn(f"{spec.name} is not changed: only some replicas have exited; {hint}")
-    elif is_named and spec.mode.kind in GLOBAL_KINDS:
-        context.warn(f"{spec.name} is not changed: it runs on every node")
 
 
 async def _write_starts(

@@ -551,10 +551,6 @@ class Deployment:
         stopped: dict[str, int] = {}
         if options.no_start:
             project, stopped = hold_idle_services(project, self._deployed)
-            if omitted := self._selected_services - {spec.name for spec in project.services}:
-                output.warn(
-                    f"note: {', '.join(sorted(omitted))} cannot be stopped, so `dray up` deploys it"
-                )
         orphans = self.loaded.list_orphans(self._deployed)
         is_whole = {spec.name for spec in project.services} >= self.loaded.declared_services
         source = await self._record_notices(client)

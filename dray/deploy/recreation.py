@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from dray.cluster.litter import is_copied_litter
-from dray.model import ONLY_BY_HAND, FileMount, ProjectSpec, ServiceSpec
+from dray.model import FileMount, ProjectSpec, ServiceSpec
 from dray.views import ServiceChange
 lazy from dray.cluster.revisions import list_file_keys
 
@@ -43,7 +43,7 @@ def keep_deployed_services(
     services = []
     for spec in project.services:
         old = stored.get(spec.name, spec)
-        services.append(old.scaled(spec.mode.replicas) if old.mode.kind is spec.mode.kind else old)
+        services.append(old.scaled(spec.scale) if old.mode.kind is spec.mode.kind else old)
     return replace(project, services=tuple(services))
 
 
@@ -99,16 +99,13 @@ def _list_mounted_files(services: Iterable[ServiceSpec]) -> set[str]:
 def hold_idle_services(
     project: ProjectSpec, deployed: ProjectSpec | None
 ) -> tuple[ProjectSpec, dict[str, int]]:
-    """Return a project that starts no new or stopped service, and the replicas that those lack.
-
-    A new job or global service cannot be stopped, so it is left out.
-    """
+    """Return a project that starts no new or stopped service, and the replicas that those lack."""
     active = {spec.name for spec in deployed.services if not spec.is_stopped} if deployed else ()
     services, replicas = [], {}
     for spec in project.services:
-        if spec.name in active or spec.is_stopped or spec.dray.schedule == ONLY_BY_HAND:
+        if spec.name in active or spec.is_stopped or not spec.is_stoppable:
             services.append(spec)
-        elif spec.is_scalable:
+        else:
             services.append(spec.scaled(0))
-            replicas[spec.name] = spec.mode.replicas
+            replicas[spec.name] = spec.scale
     return replace(project, services=tuple(services)), replicas

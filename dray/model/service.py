@@ -156,6 +156,11 @@ class PlacementConstraint:
     value: str
 
 
+# No node meets it. A global service has no replica count that could be 0, so this marks it as
+# stopped, and a release that cannot stop such services still starts no task of it.
+_STOPPED: Final = PlacementConstraint("node.id", ConstraintOp.EQUAL, "dray-stopped")
+
+
 @dataclass(frozen=True, slots=True)
 class Placement:
     """Where tasks may run (`deploy.placement`).
@@ -380,7 +385,8 @@ class ServiceSpec:
 
         Docker creates a container that shares a namespace only beside that namespace's owner.
         """
-        return replicas == 1 and self.keeps_containers and not self.task.lenders
+        is_single = replicas == 1 and self.mode.kind not in GLOBAL_KINDS
+        return is_single and self.keeps_containers and not self.task.lenders
 
     @property
     def takes_pin(self) -> bool:
@@ -429,9 +435,21 @@ class ServiceSpec:
         )
 
     @property
+    def is_stoppable(self) -> bool:
+        """Whether the service can be scaled to zero and back: it starts tasks or runs by itself."""
+        return self.dray.schedule != ONLY_BY_HAND and self.dray.run is None
+
+    @property
+    def scale(self) -> int:
+        """The number that `scaled` sets: its replicas; with a global mode 1, or 0 if stopped."""
+        if self.mode.kind in GLOBAL_KINDS:
+            return int(_STOPPED not in self.placement.constraints)
+        return self.mode.replicas
+
+    @property
     def is_stopped(self) -> bool:
         """Whether the service is scaled to zero, as after `dray stop`; this suspends a schedule."""
-        return not self.mode.replicas and self.is_scalable
+        return not self.scale and (self.is_scalable or self.is_stoppable)
 
     @property
     def keeps_containers(self) -> bool:
@@ -446,7 +464,11 @@ class ServiceSpec:
         return self.mode.kind in JOB_KINDS or self.task.restart.is_forbidden
 
     def scaled(self, replicas: int) -> ServiceSpec:
-        """Return it with another number of replicas."""
+        """Return it with another number of replicas; with a global mode, stopped if that is 0."""
+        if self.mode.kind in GLOBAL_KINDS:
+            own = tuple(rule for rule in self.placement.constraints if rule != _STOPPED)
+            placement = replace(self.placement, constraints=own if replicas else (*own, _STOPPED))
+            return replace(self, placement=placement)
         return replace(self, mode=replace(self.mode, replicas=replicas))
 
     def with_explicit_updates(self) -> ServiceSpec:

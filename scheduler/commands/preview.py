@@ -214,7 +214,7 @@ def _restates_dependency(note: StatusNote, after: Snapshot, project: str) -> boo
         return False
     record = after.services.get(ServiceKey(project, wait.service))
     is_stuck = wait.awaited in (Awaited.HEALTH_WITHOUT_CHECK, Awaited.FAILED_UPDATE)
-    return record is not None and not record.spec.mode.is_off and not is_stuck
+    return record is not None and not record.spec.is_stopped and not is_stuck
 
 
 def _task_index_for(memory: LeaderState, after: Snapshot) -> TaskIndex:

@@ -53,13 +53,6 @@ only-finished-work-succeeds:
   reason: interrupted or failed tests must not pass
   says: which counts as exit code
 
-jobs-and-global-services-do-not-stop:
-  scope: commands
-  compose: an `up` that aborts stops all containers
-  dray: leaves running jobs and global services, and names them; `down` removes them
-  reason: a stop scales to 0 replicas, which these modes cannot
-  says: cannot be stopped
-
 other-files-need-a-name:
   scope: commands
   compose: "`up` replaces services with whichever files it is given"
@@ -246,7 +239,7 @@ names-keep-their-hyphens:
 create-makes-no-container:
   scope: commands
   compose: "`create` and `up --no-start` make all containers, and leave a changed service stopped"
-  dray: makes those of services with several replicas or a shared namespace at their start; updates services that run, and leaves out new jobs and global services
+  dray: makes those of jobs, global services, and services with several replicas or a shared namespace at their start; updates services that run
   reason: replicas are spread when they start, and a healthy service is not stopped
   says: created at their first start
 

@@ -172,7 +172,11 @@ def summarize_service_state(service: Service) -> tuple[str, Tone]:
     ):
         text, tone = status
         return f"{text} {rollout.updated}/{rollout.total}", tone
-    if service.record.spec.mode.is_off and not service.slots:
+    if (
+        service.record.spec.is_stopped
+        and not service.record.spec.dray.schedule
+        and not service.slots
+    ):
         return "stopped", Tone.DIM
     if service.record.spec.dray.schedule and not service.slots:
         return "idle job", Tone.DIM

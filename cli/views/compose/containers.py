@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.views.compose.formats import Row, format_duration
 from dray.cli.views.tasks import to_docker_state
 from dray.images import abbreviate_digests, strip_content_tag
+from dray.model import GLOBAL_KINDS
 from dray.names import job_of_run
 
 if TYPE_CHECKING:
@@ -102,10 +103,13 @@ def list_containers(records: Iterable[ServiceRecord], tasks: Sequence[Task]) -> 
             for n in current
         ]
         stopped = 0 if record.spec.dray.schedule else record.stopped_replicas
+        numbers: Iterable[int] = range(1, stopped + 1)
+        if stopped and record.spec.mode.kind in GLOBAL_KINDS:  # its slots are those of the nodes
+            numbers = list(by_number) or numbers
         state = "created" if record.revision == 1 or record.creates_container else "exited"
         containers += [
             Container(record, number, state, by_number.get(number))
-            for number in range(1, stopped + 1)
+            for number in numbers
             if number not in current
         ]
     return sorted(containers, key=lambda container: container.name)

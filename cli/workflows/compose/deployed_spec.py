@@ -35,7 +35,7 @@ async def fetch_deployed_spec(client: Client, project: str) -> tuple[ProjectSpec
         if rollout.state in _ROLLBACK_STATES:
             previous = (await client.get_service(project, name, old)).service
             assert previous is not None
-            replicas = services[name].mode.replicas
+            replicas = services[name].scale
             is_same_mode = previous.record.spec.mode.kind is services[name].mode.kind
             restored = previous.record.spec
             services[name] = restored.scaled(replicas) if is_same_mode else restored

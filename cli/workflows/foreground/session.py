@@ -145,16 +145,11 @@ class Foreground:
         """Stop the named services, or all. Exited containers stay, for `ps -a` and `cp`."""
         active, names = poller.list_active(poller.services), []
         for name, service in poller.services.items():
-            spec, rollout = service.record.spec, service.rollout
+            rollout = service.rollout
             may_roll_back = rollout is not None and rollout.state is not RolloutState.COMPLETED
             is_named = not self._args.services or name in self._args.services
-            if not is_named or not (name in active or may_roll_back):
-                continue
-            if spec.is_scalable:
+            if is_named and (name in active or may_roll_back):
                 names.append(name)
-            else:
-                command = f"dray down {self._project}/{name}"
-                self._context.warn(f"{name} cannot be stopped; `{command}` removes it")
         if not names:
             return ExitCode.CONVERGED
         quiet = Context(self._context.settings, self._context.err, self._context.err)

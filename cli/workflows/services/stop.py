@@ -65,7 +65,7 @@ async def stop_services(
         selected = drop_unselected(args, local, services)
         spared = (item.record.spec for name, item in services.items() if name not in selected)
         note_unselected(context, project, (spec for spec in spared if not spec.is_stopped))
-        stoppable, is_partial = _select_stoppable(context, project, selected)
+        stoppable = _select_stoppable(context, project, selected)
         if is_command:
             await confirm_deleted_databases(client, args, context, project, stoppable.values())
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)
@@ -98,33 +98,32 @@ async def stop_services(
             status = status or await check_tasks_stopped(client, context, tasks)
             hook_status = await hooks.report(context, stopped)
             status = status or hook_status
-    return status or (ExitCode.REFUSED if names and is_partial else ExitCode.CONVERGED)
+    return status
 
 
 def _select_stoppable(
     context: Context, project: str, services: Mapping[str, Service]
-) -> tuple[dict[str, ServiceSpec], bool]:
-    """Return the services that can be stopped, and whether another one keeps running."""
-    from dray.deploy.rollout.progress import is_job_finished
-    from dray.model import JOB_KINDS, ONLY_BY_HAND
+) -> dict[str, ServiceSpec]:
+    """Return the services to stop. A job that has finished keeps its result, which others need."""
+    from dray.model import JOB_KINDS
 
-    stoppable, reasons = {}, {}
+    stoppable = {}
     for name, service in services.items():
         spec = service.record.spec
-        if spec.dray.run is not None:
-            if not spec.dray.run.due_unix_s:
-                context.warn(f"{name} keeps running: `dray stop {project}/{name}` stops it")
-        elif spec.is_scalable:
+        runs_once = spec.mode.kind in JOB_KINDS and not (spec.dray.schedule or spec.is_stopped)
+        if spec.dray.run is not None and not spec.dray.run.due_unix_s:
+            context.warn(f"{name} keeps running: `dray stop {project}/{name}` stops it")
+        elif spec.is_stoppable and not (runs_once and _has_finished(service)):
             stoppable[name] = spec
-        elif spec.mode.kind not in JOB_KINDS:
-            reasons[name] = "it runs on every node"
-        elif spec.dray.schedule not in ("", ONLY_BY_HAND):
-            reasons[name] = "it runs on every node, by its schedule"
-        elif not is_job_finished(service):
-            reasons[name] = "it is a job that is still running"
-    for name, reason in reasons.items():
-        context.warn(f"{name} is not changed: {reason}; `dray down {project}/{name}` removes it")
-    return stoppable, bool(reasons)
+    return stoppable
+
+
+def _has_finished(job: Service) -> bool:
+    """Return whether every slot of a job has a result, which is known even without a leader."""
+    from dray.views import SlotState
+
+    completed = sum(slots.count for slots in job.slots if slots.state is SlotState.COMPLETED)
+    return 0 < job.desired <= completed + job.failed
 
 
 async def _kill_containers(client: Client, project: str, specs: Mapping[str, ServiceSpec]) -> None:

@@ -187,7 +187,7 @@ def is_rollout_continued(rollout: Rollout, target: ServiceSpec, newest: ServiceS
     """
     if rollout.state is RolloutState.RUNNING:
         return newest.keeps_tasks_of(target)
-    return target.scaled(newest.mode.replicas) == newest
+    return target.scaled(newest.scale) == newest
 
 
 def build_restored_spec(older: ServiceSpec, failed: ServiceSpec) -> ServiceSpec:

@@ -247,7 +247,10 @@ class RolloutTracker:
         if service is None:
             return WaitOutcome.PENDING
         record, rollout = service.record, service.rollout
-        if record.spec.mode.is_off and record.revision >= revision:
+        if record.spec.is_stopped and record.revision >= revision:
+            is_job = self._is_job(name) and not record.spec.dray.schedule
+            if is_job and record.stopped_replicas and record.revision > revision:
+                return WaitOutcome.FAILED  # it was stopped before it had completed
             # The result of an earlier update is irrelevant to a stopped service.
             return WaitOutcome.CONVERGED if service.is_converged else WaitOutcome.PENDING
         if self._is_scaled_after_rollback(name):

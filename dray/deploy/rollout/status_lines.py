@@ -124,7 +124,7 @@ def find_running_update(service: Service) -> Rollout | None:
 def _find_own_update(service: Service) -> Rollout | None:
     """Return the update to the newest revision; an earlier one's failure would mislead."""
     rollout, record = service.rollout, service.record
-    if rollout is None or rollout.to_revision < record.revision or record.spec.mode.is_off:
+    if rollout is None or rollout.to_revision < record.revision or record.spec.is_stopped:
         return None
     return rollout
 
@@ -138,7 +138,7 @@ def is_failing(service: Service) -> bool:
     update = _find_own_update(service)
     if service.blocked_reason or (update is not None and update.state in _FAILED_UPDATE_STATES):
         return True
-    if find_running_update(service) is not None or service.record.spec.mode.is_off:
+    if find_running_update(service) is not None or service.record.spec.is_stopped:
         return False
     return bool(_describe_restart_loop(service)) or any(
         count.crash_looping or count.state in (SlotState.FAILED, SlotState.UNHEALTHY)

@@ -743,15 +743,15 @@ def scale_services(
     edits = {}
     for name, wanted in sorted(replicas.items()):
         old = find_service(snapshot, project, name).spec
-        _check_scalable(old, wanted)
+        _check_scalable(old, wanted, is_stop=is_stop)
         check_autoscale_bounds(old, wanted)
         spec = old.scaled(wanted)
         check_replica_capacity(snapshot, project, [spec], snapshot.projects[project].spec.networks)
         if spec == old:
             edits[name] = _resume_edit(find_service(snapshot, project, name), call)
         else:
-            change = SpecChange("deploy.replicas", str(old.mode.replicas), str(wanted))
-            stopped = old.mode.replicas if is_stop and not wanted else 0
+            change = SpecChange("deploy.replicas", str(old.scale), str(spec.scale))
+            stopped = old.scale if is_stop and not wanted else 0
             edits[name] = ServiceEdit(
                 ChangeKind.UPDATED,
                 spec,
@@ -764,8 +764,9 @@ def scale_services(
     )
 
 
-def _check_scalable(spec: ServiceSpec, replicas: int) -> None:
-    if not spec.is_scalable:
+def _check_scalable(spec: ServiceSpec, replicas: int, *, is_stop: bool) -> None:
+    is_switched = spec.is_stopped or (is_stop and not replicas and spec.is_stoppable)
+    if not (spec.is_scalable or is_switched):
         kind = spec.mode.kind.name.lower().replace("_", "-")
         raise FailedPrecondition(
             f"service {spec.name} is {kind}, only replicated services can be scaled",
@@ -848,7 +849,7 @@ def find_running_spec(
         return running, newest.spec
     older = find_revision(snapshot, newest, running).spec
     if older.mode.kind is newest.spec.mode.kind:  # a rollback keeps the number of replicas
-        older = older.scaled(newest.spec.mode.replicas)
+        older = older.scaled(newest.spec.scale)
     return running, _prepare_older_spec(snapshot, record, older, newest.spec)
 
 

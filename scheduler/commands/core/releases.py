@@ -15,6 +15,7 @@ from dataclasses import replace
 from dray.cluster.revisions import build_rollback_spec, may_have_served_traffic
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
+    GLOBAL_KINDS,
     ContentKind,
     ProjectSource,
     RevisionOutcome,
@@ -149,8 +150,8 @@ def _reverted_spec(snapshot: Snapshot, entry: ServiceUndo, target: ServiceRecord
         waiting = replace(target.spec.dray, volume_loss=VolumeLoss.WAIT, volume_loss_max_s=0.0)
         return replace(target.spec, dray=waiting)
     spec, mode = build_rollback_spec(target.spec, newest.spec), newest.spec.mode
-    keeps_replicas = mode.replicas != entry.replicas or spec.is_stopped
-    return spec.scaled(mode.replicas) if keeps_replicas and spec.mode.kind is mode.kind else spec
+    keeps_scale = mode.replicas != entry.replicas or spec.is_stopped or mode.kind in GLOBAL_KINDS
+    return spec.scaled(newest.spec.scale) if keeps_scale and spec.mode.kind is mode.kind else spec
 
 
 def promote_service(snapshot: Snapshot, project: str, service: str, call: WriteContext) -> Draft:

@@ -83,7 +83,9 @@ def _is_undoable_edit(before: ServiceRecord | None, edit: ServiceEdit) -> bool:
     if edit.spec is None or edit.is_restart:
         return edit.kind is ChangeKind.REMOVED
     is_scaling = {change.path for change in edit.changes} == {"deploy.replicas"}
-    return not (is_scaling and before is not None and before.spec.is_stopped)
+    if before is None or not before.spec.is_stopped:
+        return True
+    return not (is_scaling or edit.spec == before.spec.scaled(1))  # the start of a global one
 
 
 def _replaced_parts(before: ProjectRecord, after: ProjectRecord) -> ApplyUndo:

@@ -9,7 +9,7 @@ from typing import Final
 
 from dray.api.v1 import cluster_pb2
 from dray.errors import InvalidRequest
-from dray.model import GLOBAL_KINDS, JOB_KINDS, ONLY_BY_HAND, ServiceKey, ServiceRecord
+from dray.model import JOB_KINDS, ONLY_BY_HAND, ServiceKey, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.application.feature import Handlers
@@ -121,11 +121,7 @@ class _JobRunIndex:
         if record is None:
             return Job(key.project, key.service, runs=tuple(runs))
         dray, cron = record.spec.dray, self._state.snapshot.cron_verdicts.get(key)
-        if (
-            record.spec.mode.kind in JOB_KINDS
-            and not dray.schedule
-            and not _has_zero_replicas(record)
-        ):
+        if record.spec.mode.kind in JOB_KINDS and not dray.schedule and record.spec.scale:
             initial = self._run_from_service(record)  # it has no number
             runs.insert(sum(run.created_unix_s >= initial.created_unix_s for run in runs), initial)
         return Job(
@@ -142,7 +138,7 @@ class _JobRunIndex:
 
     def _next_run_unix_s(self, record: ServiceRecord) -> float:
         dray = record.spec.dray
-        if dray.schedule in ("", ONLY_BY_HAND) or _has_zero_replicas(record):
+        if dray.schedule in ("", ONLY_BY_HAND) or not record.spec.scale:
             return 0.0
         try:
             schedule = Schedule.parse(dray.schedule, dray.schedule_timezone)
@@ -197,10 +193,6 @@ class _JobRunIndex:
             if node_id
         }
         return tuple(sorted(names)[:NODES_PER_RUN_MAX])
-
-
-def _has_zero_replicas(record: ServiceRecord) -> bool:
-    return record.spec.mode.kind not in GLOBAL_KINDS and not record.spec.mode.replicas
 
 
 def _is_finished(task: Task) -> bool:

@@ -143,13 +143,12 @@ def apply_run_options(spec: ServiceSpec, options: RunOptions) -> ServiceSpec:
     if options.command:
         changed = replace(changed, command=options.command)
     kind = spec.mode.kind
-    is_off = kind is ServiceModeKind.REPLICATED_JOB and not spec.mode.replicas
-    if kind not in JOB_KINDS or is_off or options.command or options.entrypoint:
+    if kind not in JOB_KINDS or not spec.scale or options.command or options.entrypoint:
         no_check = Healthcheck(HealthcheckKind.DISABLED)
         changed = replace(changed, healthcheck=no_check, post_start=(), pre_stop=(), labels=())
         single_run = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
         extensions = replace(spec.dray, singleton=False)
-        spec = replace(spec, mode=single_run, labels=(), dray=extensions)
+        spec = replace(spec.scaled(1), mode=single_run, labels=(), dray=extensions)
     changed = replace(
         changed,
         labels=string_map(dict(changed.labels) | dict(options.labels)),

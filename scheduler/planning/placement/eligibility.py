@@ -84,6 +84,8 @@ def ineligibility_reason(
 
     The text follows the node's name. The arguments are those of `is_eligible`.
     """
+    if not spec.scale:  # a stopped service suits the nodes that it will start on
+        spec = spec.scaled(1)
     constraints: Collection[PlacementConstraint] = spec.placement.constraints
     wanted = required_platforms(spec)
     if not (constraints or record.taints or wanted):

@@ -64,7 +64,8 @@ def find_completed_slots(
         is_paused: Its update is paused, so slots keep their revisions, and their results too.
     """
     key, found = ServiceKey(target.project, target.spec.name), CompletedSlots(target.revision)
-    is_global = target.spec.mode.kind is ServiceModeKind.GLOBAL
+    is_stopped = context.snapshot.services[key].spec.is_stopped
+    is_global = target.spec.mode.kind is ServiceModeKind.GLOBAL and not is_stopped
     held = context.assigned_tasks.get(key, {})
     ended = list_slot_results(context, key, None if is_paused else target.revision)
     for verdict in context.list_job_verdicts(key):

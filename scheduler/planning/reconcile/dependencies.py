@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dray.model import (
-    GLOBAL_KINDS,
     JOB_KINDS,
     AttemptState,
     Dependency,
@@ -213,7 +212,9 @@ def _transitive_dependencies(
             other = context.snapshot.services.get(ServiceKey(record.project, dependency.service))
             if other is None or other.spec.dray.schedule:
                 continue
-            if other.spec.mode.kind not in GLOBAL_KINDS and not other.spec.mode.replicas:
+            # A migration that `dray stop` has interrupted has yet to complete.
+            is_interrupted = other.spec.mode.kind in JOB_KINDS and other.stopped_replicas
+            if not other.spec.scale and not (is_interrupted and dependency.required):
                 continue
             yield via, dependency, other
             key = ServiceKey(record.project, dependency.service)
@@ -390,6 +391,8 @@ def _has_dependency_failed(context: PlanningContext, other: ServiceKey) -> bool:
 
 def _has_job_completed(context: PlanningContext, other: ServiceKey, record: ServiceRecord) -> bool:
     """Return whether all slots of a job have completed, and at least one has."""
+    if record.spec.is_stopped:
+        return False
     verdicts = [
         verdict
         for slot, verdict in context.snapshot.job_verdicts.items()

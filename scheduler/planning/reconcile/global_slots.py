@@ -47,7 +47,7 @@ def global_slot_nodes(
             item.node_id == node_id and not item.task.stop for item in held.get(number, [])
         )
         revision = record if has_task or before is None else before
-        if _should_have_task(context, revision, node_id, has_task=has_task):
+        if should_have_task(context, revision, node_id, has_task=has_task):
             homes[number] = node_id
     return homes
 
@@ -59,7 +59,7 @@ def node_slot_numbers(context: PlanningContext) -> set[int]:
     return {subnet_number(range_cidr, node.subnet) + 1 for node in nodes}
 
 
-def _should_have_task(
+def should_have_task(
     context: PlanningContext, record: ServiceRecord, node_id: NodeId, *, has_task: bool
 ) -> bool:
     """Return whether a node should have a task; an unknown node keeps what it has."""
@@ -144,5 +144,5 @@ def should_keep_until_update_proven(
         and not context.has_reported_final_exit(item)
         and not context.are_revisions_equivalent(key, record.revision, target_record.revision)
         and context.is_registered(item.node_id)
-        and _should_have_task(context, record, item.node_id, has_task=True)
+        and should_have_task(context, record, item.node_id, has_task=True)
     )

@@ -86,7 +86,7 @@ def plan_scheduled_job(
     rollout = context.snapshot.rollouts.get(key)
     if rollout is not None:
         plan.verdicts.append(DeleteVerdict(rollout, "only its runs have tasks"))
-    if record.spec.mode.kind not in GLOBAL_KINDS and not record.spec.mode.replicas:
+    if not record.spec.scale:
         stored = context.snapshot.cron_verdicts.get(key)
         plan.verdicts += (
             [DeleteVerdict(stored, "it had no replicas, and starts again with the new number")]

@@ -30,6 +30,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StoreVerdict,
 )
 from dray.scheduler.planning.reconcile.data.layer_databases import needs_layer
+from dray.scheduler.planning.reconcile.global_slots import should_have_task
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.services import ServicePlan
@@ -87,7 +88,11 @@ def _list_pausing_tasks(context: PlanningContext, plan: ServicePlan) -> Iterator
         for item in _list_slot_tasks(context, action.slot) if is_end else ():
             task = item.task
             if task.task_id == action.task_id:
-                is_restarting = action.reason is ActionReason.RESTARTED
+                kind = context.snapshot.services[task.slot.service_key].spec.mode.kind
+                # A stopped global service needs no placement either: its slot has only this node.
+                is_restarting = action.reason is ActionReason.RESTARTED or (
+                    action.reason is ActionReason.SCALED_DOWN and kind in GLOBAL_KINDS
+                )
                 yield KeptTask(
                     *(task.slot, task.task_id, item.node_id, task.service_revision),
                     *(task.gpu_ids, is_restarting),
@@ -123,7 +128,12 @@ def _can_resume(
     key = task.slot.service_key
     record = context.snapshot.services[key]
     if record.spec.mode.kind in GLOBAL_KINDS:
-        is_wanted = task.is_restarting and context.keeps_tasks(task.node_id)
+        running = context.snapshot.service_revision(key, target) or record
+        is_wanted = task.is_restarting and context.is_registered(task.node_id)
+        if is_wanted and not record.spec.is_stopped:
+            is_wanted = context.keeps_tasks(task.node_id) and should_have_task(
+                context, running, task.node_id, has_task=True
+            )
     else:
         is_wanted = task.slot.slot <= max(record.spec.mode.replicas, record.stopped_replicas)
     items = _list_slot_tasks(context, task.slot)

@@ -257,6 +257,8 @@ def _desired_slots(
     key = ServiceKey(record.project, record.spec.name)
     held = context.assigned_tasks.get(key, {})
     if record.spec.mode.kind in GLOBAL_KINDS:
+        if record.spec.is_stopped:
+            return {}, VolumePinning(), {}
         latest = _latest_equivalent_revision(context, key, target.revision, record.revision)
         homes = global_slot_nodes(context, latest or target, held, before_pause)
         nodes: dict[int, NodeId | None] = dict(homes)
@@ -310,7 +312,8 @@ def _stop_surplus_tasks(
     held = context.assigned_tasks.get(key, {})
     unwanted = [items for number, items in held.items() if number not in wanted]
     stay: set[TaskId] = set()
-    if record.spec.mode.kind is ServiceModeKind.GLOBAL:
+    is_global = record.spec.mode.kind in GLOBAL_KINDS and not record.spec.is_stopped
+    if is_global and record.spec.mode.kind is ServiceModeKind.GLOBAL:
         earlier = [item for items in unwanted for item in items]
         stay = {
             task.task.task_id
@@ -329,7 +332,6 @@ def _stop_surplus_tasks(
         stay = surplus_tasks_to_keep(context, wanted, held)
         if stay:
             plan.add_note(key, reasons.SurplusKept(len(stay)))
-    is_global = record.spec.mode.kind in GLOBAL_KINDS
     for items in unwanted:
         if is_global:
             stay |= {
@@ -961,8 +963,8 @@ def _plan_job(
         has_first |= bool(begins)
         under_way += bool(begins) and not is_going
     kept = set(wanted)
-    if record.spec.mode.kind is ServiceModeKind.GLOBAL_JOB:  # the node may only be away
-        kept |= node_slot_numbers(context)
+    if record.spec.mode.kind is ServiceModeKind.GLOBAL_JOB and not record.spec.is_stopped:
+        kept |= node_slot_numbers(context)  # the node may only be away
     for verdict in context.list_job_verdicts(key):
         if verdict.slot.slot not in kept:
             plan.verdicts.append(DeleteVerdict(verdict, "slot no longer wanted"))

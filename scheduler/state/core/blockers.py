@@ -120,6 +120,8 @@ def _describe_fate(state: _State, dependency: Dependency, record: ServiceRecord)
     failed_count = state.count_failed_slots(key, tasks)
     reason = next((f": {t.reason}" for t in tasks if t.state is SlotState.FAILED and t.reason), "")
     if record.spec.mode.kind in JOB_KINDS:
+        if record.stopped_replicas:
+            return "is stopped, and has not completed"
         return f"has failed{reason}" if failed_count else ""
     if not tasks or any(task.runs_revision != record.revision for task in tasks):
         return ""

@@ -330,7 +330,7 @@ class ClusterState:
             return ()
         if self.snapshot.awaits_container(record):
             return (1,)
-        if record.spec.mode.kind in _REPLICATED_KINDS:
+        if record.spec.mode.kind in _REPLICATED_KINDS or record.spec.is_stopped:
             return range(1, record.spec.mode.replicas + 1)
         kept = {slot.slot for slot in self.snapshot.kept_tasks if slot.service_key == key}
         ended = (slot for slot in self.snapshot.job_verdicts if slot.service_key == key)
@@ -694,8 +694,8 @@ class ClusterState:
         # An ended task counts as a user of its volumes until the leader has forgotten it.
         if any(assigned.task.stop for assigned in self.task_index.tasks_of_service(key)):
             return NEVER_UNIX_S
-        is_replicated = record.spec.mode.kind in _REPLICATED_KINDS
-        if not tasks and not is_replicated and self._may_still_get_tasks(key):
+        is_counted = record.spec.mode.kind in _REPLICATED_KINDS or record.spec.is_stopped
+        if not tasks and not is_counted and self._may_still_get_tasks(key):
             return NEVER_UNIX_S
         if record.spec.mode.kind in JOB_KINDS:
             is_done = all(

@@ -131,7 +131,7 @@ class RevisionOutcomes:
 
 def observed_outcome(state: ClusterState, record: ServiceRecord) -> RevisionOutcome:
     """Return what the tasks of a service show of its newest revision."""
-    if record.spec.mode.is_off:
+    if record.spec.is_stopped:
         return RevisionOutcome.UNKNOWN
     key = ServiceKey(record.project, record.spec.name)
     tasks = [held.task for held in state.task_index.tasks_of_service(key) if not held.task.stop]

@@ -20,7 +20,7 @@ class KeptTask:
     Attributes:
         task_id: The task, which is assigned again under this id.
         service_revision: A revision of its service that makes this container.
-        is_restarting: It was stopped only to start again at once, so it needs no placement.
+        is_restarting: It needs no placement: it starts again at once, or its service is global.
         is_startable: A `docker start` of its container starts its service.
         is_start_refused: Such a start was refused, so it is not startable until its service
             changes.

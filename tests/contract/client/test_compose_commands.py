@@ -81,7 +81,7 @@ async def test_ps_events_and_explain_escape_control_characters_in_a_task_error()
 
 
 async def test_start_restores_the_replica_counts_from_before_stop() -> None:
-    """What runs on every node cannot be stopped, and is told."""
+    """A service that its file has set to 0 starts only by name."""
     async with cluster() as made, made.client() as client:
         services = (
             a_service("web", replicas=3),
@@ -94,9 +94,7 @@ async def test_start_restores_the_replica_counts_from_before_stop() -> None:
             found = (await client.list_services("shop")).services
             return {each.record.spec.name: each.record.spec.mode.replicas for each in found}
 
-        status, _, err = await run_command(made, "stop", "-p", "shop", "-d")
-        assert status == 0
-        assert "agent is not changed" in err
+        assert (await run_command(made, "stop", "-p", "shop", "-d"))[0] == 0
         assert (await replicas())["web"] == 0
         assert (await run_command(made, "start", "-p", "shop", "-d"))[0] == 0
         found = await replicas()
@@ -108,20 +106,34 @@ async def test_start_restores_the_replica_counts_from_before_stop() -> None:
         assert "there is no service shop/nope" in (await run_command(made, "stop", "shop/nope"))[2]
 
 
-async def test_stop_reports_that_global_services_and_unfinished_jobs_keep_running() -> None:
-    """Whoever names it learns it from the status, too; what removes it names the project."""
-    job = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
-    services = (a_service("web"), a_service("agent", mode=GLOBAL), a_service("load", mode=job))
+@pytest.mark.parametrize("resume", ["start", "restart", "up"])
+async def test_global_services_and_unfinished_jobs_stop_and_come_back(resume: str) -> None:
+    """A job that has finished keeps its result."""
+    job = ServiceMode(ServiceModeKind.REPLICATED_JOB, 2)
+    everywhere = ServiceMode(ServiceModeKind.GLOBAL_JOB, 0)
+    modes = {"agent": GLOBAL, "load": job, "sweep": everywhere}
+    project = project_of(*(a_service(name, mode=mode) for name, mode in modes.items()))
     async with cluster() as made, made.client() as client:
-        await client.apply_project(project_of(*services))
-        status, _, told = await run_command(made, "stop", "-p", "shop", "-d")
-        assert status == ExitCode.CONVERGED
-        for name in ("agent", "load"):
-            assert f"`dray down shop/{name}` removes it" in told
-            assert (await run_command(made, "stop", f"shop/{name}"))[0] == ExitCode.REFUSED
-            status, _, err = await run_command(made, "start", f"shop/{name}")
-            assert (status, "dray down" in err) == (ExitCode.CONVERGED, False)
-        assert "`dray restart shop/load` starts it" in err
+
+        async def scales() -> list[int]:
+            return [item.record.spec.scale for item in (await client.list_services()).services]
+
+        await client.apply_project(project)
+        assert (await run_command(made, "scale", "shop/agent=0", "-d"))[0] == ExitCode.REFUSED
+        assert (await run_command(made, "stop", "-p", "shop", "-d"))[0] == ExitCode.CONVERGED
+        assert await scales() == [0, 0, 0]
+        if resume == "up":
+            await client.apply_project(project)
+        else:
+            assert (await run_command(made, resume, "-p", "shop", "-d"))[0] == ExitCode.CONVERGED
+        assert await scales() == [1, 2, 1]
+
+
+async def test_stop_leaves_a_job_that_has_finished() -> None:
+    """Otherwise the next start would repeat a migration."""
+    job = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
+    async with cluster() as made, made.client() as client:
+        await client.apply_project(project_of(a_service("load", mode=job)))
         verdict = JobVerdict(a_slot(1, "load"), ServiceRevision(1), 0, "")
         await made.write(Put(keys.job_key(verdict.slot), encode(verdict)))
         status, _, err = await run_command(made, "stop", "shop/load")

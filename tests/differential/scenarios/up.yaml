@@ -499,4 +499,4 @@ up-aborts-beside-a-job-and-a-global-service:
       job: {<<: *idle, deploy: {mode: replicated-job}}
       tests: {<<: *tests, depends_on: [agent]}
   steps:
-    - {do: compose up --exit-code-from tests, differs: {jobs-and-global-services-do-not-stop: [containers]}}
+    - {do: compose up --exit-code-from tests, differs: {job-container-is-removed: [containers]}}

@@ -217,7 +217,7 @@ class TenantPolicy:
 
 
 def _is_scaled_down(old: ServiceSpec, new: ServiceSpec) -> bool:
-    return new.mode.replicas < old.mode.replicas and old.scaled(new.mode.replicas) == new
+    return new.scale < old.scale and old.scaled(new.scale) == new
 
 
 def _list_used_entries(spec: ServiceSpec) -> list[str]:

@@ -80,12 +80,12 @@ def list_database_losses(
             key = task.slot.service_key
             old, record = before.services[key].spec, after.services.get(key)
             is_replaced = record is None or not record.spec.keeps_tasks_of(old)
-            replicas = record.spec.mode.replicas if record else 0
+            replicas = record.spec.scale if record else 0
             if record and record.spec.keeps_containers:
                 replicas = replicas or record.stopped_replicas
             elif record:
                 is_replaced |= record.awaits_restart(task.service_revision)
-            if not is_replaced and replicas >= min(task.slot.slot, old.mode.replicas):
+            if not is_replaced and replicas >= min(task.slot.slot, old.scale):
                 continue
             name = f"{key.project}/{key.service}"
             if layer.databases:

@@ -231,12 +231,12 @@ def test_events_follow_from_the_reports_of_a_task():
 
 
 def test_no_start_holds_only_the_services_that_do_not_run():
-    """A service that runs is never stopped for it, and a new job is left out."""
+    """A service that runs is never stopped for it, and a new job waits for its start."""
     job = a_service("migrate", mode=ServiceMode(ServiceModeKind.REPLICATED_JOB))
     project = ProjectSpec("shop", (a_service("db"), job, a_service("web", replicas=3)))
     held, replicas = hold_idle_services(project, ProjectSpec("shop", (a_service("db"),)))
-    assert {spec.name: spec.mode.replicas for spec in held.services} == {"db": 1, "web": 0}
-    assert replicas == {"web": 3}
+    assert {spec.name: spec.scale for spec in held.services} == {"db": 1, "migrate": 0, "web": 0}
+    assert replicas == {"migrate": 1, "web": 3}
 
 
 def test_no_recreate_updates_a_service_that_gets_more_replicas():

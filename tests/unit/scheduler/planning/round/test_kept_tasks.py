@@ -130,7 +130,7 @@ class Cluster(Leader):
     def stop(self, key=WEB):
         """Stop a service."""
         spec = self.snapshot.services[key].spec
-        self.revise(spec.scaled(0), key, stopped_replicas=spec.mode.replicas)
+        self.revise(spec.scaled(0), key, stopped_replicas=spec.scale)
         self.settle()
 
     def start(self, **task_changes):
@@ -158,9 +158,35 @@ class Cluster(Leader):
         self.settle()
 
 
-def test_stopped_replicas_return_to_their_containers():
+def test_a_stopped_global_service_keeps_its_container_on_a_node_that_is_away():
+    """A reboot during the stop must not cost its files."""
+    cluster = Cluster("deploy: {mode: global}")
+    before = cluster.locate()
+    cluster.stop()
+    cluster.conditions = {node_id(1): NodeCondition.DOWN}
+    cluster.settle()
+    cluster.conditions = {}
+    cluster.start()
+    assert cluster.locate() == before
+
+
+@pytest.mark.parametrize("mode", ["replicated-job", "global-job"])
+def test_a_stopped_job_holds_up_its_dependents_and_runs_again(mode):
+    """Half a migration must not count as completed."""
+    app = "app: {image: app, depends_on: {web: {condition: service_completed_successfully}}}"
+    cluster = Cluster(f"deploy: {{mode: {mode}}}", app)
+    before = cluster.locate("web")
+    cluster.stop()
+    assert cluster.locate() == {}
+    cluster.start()
+    assert len(cluster.locate("web")) == len(before) > 0
+    assert cluster.locate("app") == {}
+
+
+@pytest.mark.parametrize("deploy", ["replicas: 4", "mode: global"])
+def test_stopped_replicas_return_to_their_containers(deploy):
     """Meanwhile they are not assigned, and hold no capacity."""
-    cluster = Cluster("deploy: {replicas: 4}")
+    cluster = Cluster(f"deploy: {{{deploy}}}")
     before = cluster.locate()
     cluster.stop()
     assert (cluster.locate(), cluster.list_kept()) == ({}, set(before))
