@@ -134,13 +134,19 @@ def _first_unmet_dependency(
                 # A new release may need a new service before it listens.
                 if not reason and (is_update or not _awaits_ports(context, key, other)):
                     reason = _find_pending_update(context, other, dependency, deployed)
-            if not (reason or via or _may_lack_quorum(context, record, key)):
+            # A completed job no longer shows that what it needed runs, as after a stop and a start.
+            is_needed = not via or (not is_update and _is_job(context, record.project, via))
+            if is_needed and not (reason or _may_lack_quorum(context, record, key)):
                 reason = _find_unmet_condition(context, key, dependency)
             if not (reason or via or is_update) and deployed is not None:
                 reason = _find_starting_replicas(context, key, dependency)
         if reason and (dependency.required or not _is_waiting_in_vain(context, key, other)):
             return DependencyWait(key.service, reason, via)
     return None
+
+
+def _is_job(context: PlanningContext, project: str, service: str) -> bool:
+    return context.snapshot.services[ServiceKey(project, service)].spec.mode.kind in JOB_KINDS
 
 
 def _may_skip_health_check(

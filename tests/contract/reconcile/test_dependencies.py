@@ -206,3 +206,14 @@ def test_only_a_changed_scheduled_job_waits_for_indirect_dependencies(is_changed
     stack.run(2)
     stack.started.clear()
     assert bool(stack.run()) is not is_changed
+
+
+def test_a_start_waits_for_the_database_of_a_completed_migration():
+    """The migration does not run again, so its completion says nothing about the database."""
+    stack = shop()
+    for tasks in stack.world.tasks.values():
+        tasks.clear()
+    stack.behaviour["db", 1] = "starting"
+    assert stack.run() == ["db:1"]
+    stack.behaviour.clear()
+    assert stack.run() == ["db:1", "web:1"]
