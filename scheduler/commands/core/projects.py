@@ -525,7 +525,7 @@ def _edit_applied_services(
                 edits[name], kind=ChangeKind.UPDATED, spec=prepared[name], is_in_place=True
             )
     if wanted.spares_migrations:
-        refuse_during_migration(before, replaced | forced, call)
+        refuse_during_migration(before, prepared.values(), replaced | forced, call)
     return edits
 
 

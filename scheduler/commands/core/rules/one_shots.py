@@ -32,14 +32,19 @@ def list_reruns(
 
 
 def refuse_during_migration(
-    before: Mapping[str, ServiceRecord], replaced: set[str], call: WriteContext
+    before: Mapping[str, ServiceRecord],
+    applied: Collection[ServiceSpec],
+    replaced: set[str],
+    call: WriteContext,
 ) -> None:
     """Refuse to replace services if that would stop a migration halfway.
 
     Raises:
         FailedPrecondition: Its context names the migration, for whose end a client can wait.
     """
-    for name in sorted(replaced & list_migrations(record.spec for record in before.values())):
+    # `up migrate` deploys the job without the service that waits for it.
+    migrations = list_migrations((*applied, *(record.spec for record in before.values())))
+    for name in sorted(replaced & migrations & before.keys()):
         if call.is_service_working is not None and call.is_service_working(before[name]):
             target = f"{before[name].project}/{name}"
             raise FailedPrecondition(
