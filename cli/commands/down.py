@@ -127,7 +127,10 @@ async def _remove_project_or_services(
         tasks = [] if args.detach else await list_tasks_to_stop(client, project, names or None)
         hooks = await HookWatch.begin(client, project)
         if names:
-            status = await _remove_services_and_wait(client, args, context, project, names, write)
+            volumes = await _find_own_volumes(client, project, names, local) if args.volumes else []
+            status = await _remove_services_and_wait(
+                client, args, context, project, names, write, volumes=volumes
+            )
         else:
             status = await _remove_project_and_wait(
                 client, args, context, project, write, selection, flags=flags
@@ -276,9 +279,10 @@ async def _remove_services_and_wait(
     project: str,
     services: list[str],
     write: Write,
+    *,
+    volumes: list[NodeVolume],
 ) -> ExitCode:
-    """Remove some services of a project, and wait until their tasks have ended."""
-    volumes = await _find_own_volumes(client, project, services) if args.volumes else ()
+    """Remove some services of a project, wait until their tasks have ended, and remove volumes."""
     # Docker removes a volume only after its containers, so -v waits despite --detach.
     timeout_s = None if args.detach and not volumes else args.timeout
     status = await remove_services_and_wait(
@@ -291,8 +295,13 @@ async def _remove_services_and_wait(
     return status
 
 
-async def _find_own_volumes(client: Client, project: str, services: list[str]) -> list[NodeVolume]:
-    """Return the volumes that only these services use, except external ones and directories."""
+async def _find_own_volumes(
+    client: Client, project: str, services: list[str], local: Loaded | None
+) -> list[NodeVolume]:
+    """Return the volumes that only these services use, except external ones and directories.
+
+    With a Compose file, one that it does not mount stays: it may be that of a forgotten override.
+    """
     from dray.cli.workflows.storage.service_data import find_owner, find_volumes
     from dray.cluster.directories import is_directory_key
 
@@ -301,6 +310,8 @@ async def _find_own_volumes(client: Client, project: str, services: list[str]) -
     keys = _list_volume_keys(service for service in spec.services if service.name in services)
     keys -= _list_volume_keys(service for service in spec.services if service.name not in services)
     keys &= {v.key for v in spec.volumes if not (v.external or is_directory_key(v.key))}
+    if local is not None:
+        keys &= _list_volume_keys(local.project.services)
     return await find_volumes(
         client, project, lambda volume: volume.key in keys or find_owner(volume) in services
     )
