@@ -52,7 +52,7 @@ def describe_discarded_files(containers: Iterable[tuple[str, ChangedFiles]]) -> 
     lines = [_describe(names, files) for files, names in names_by_files.items()]
     if others := [name for names in list(names_by_files.values())[_LINES_MAX:] for name in names]:
         shown = join_truncated(others, _NAMES_SHOWN_MAX)
-        lines[_LINES_MAX:] = [f"replacing {shown} may discard changed files too"]
+        lines[_LINES_MAX:] = [f"replacing {shown} may leave behind changed files too"]
     return lines
 
 
@@ -68,15 +68,16 @@ def describe_kept_files(replica: str, node: str, container: ReplacedContainer) -
     if container.archive:
         command = ["tar", "-xf", container.archive]
     return (
-        f"{node} keeps {what} of the old container of {replica}, until its service is next "
-        f"deployed; to get them, run `{shlex.join(command)}` there"
+        f"{node} keeps {what} of the old container of {replica}, until the replica is next "
+        f"deployed or is removed; to get them, run `{shlex.join(command)}` there"
     )
 
 
 def _describe(names: Sequence[str], files: ChangedFiles) -> str:
     action = f"replacing {join_truncated(names, _NAMES_SHOWN_MAX)}"
     if not files.count:
-        return f"it is unknown whether {action} discards files outside the mounts: {files.problem}"
+        question = f"{action} leaves behind files outside the mounts"
+        return f"it is unknown whether {question}: {files.problem}"
     count = pluralize(files.count, "changed file")
-    text = f"{action} discards {count} outside the mounts: {', '.join(files.paths)}"
+    text = f"{action} leaves behind {count} outside the mounts: {', '.join(files.paths)}"
     return f"{text}; there may be more: {files.problem}" if files.problem else text

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _TIMEOUT_S: Final = PREVIEW_TIMEOUT_S + 3.0  # the client would wait longer for a leader
 _CONCURRENT_PREVIEWS_MAX: Final = 8
 _REBALANCING_RULE: Final = "so such a task stays, unless it moves with a replicated volume"
-_UNKNOWN: Final = "it is unknown whether this discards files outside the containers' mounts"
+_UNKNOWN: Final = "it is unknown whether this leaves behind files outside the containers' mounts"
 
 
 async def list_drain_warnings(client: Client, node: str) -> list[str]:

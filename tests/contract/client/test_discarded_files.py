@@ -27,7 +27,7 @@ from tests.contract.client.rig import DEADLINE_S, cluster, project_of, running, 
 from tests.support.builders import a_container, a_service, a_slot, a_task, node_id, task_id
 
 PLUGIN = TaskLayer(task_id(1), changed_files=ChangedFiles(("/www/plugin/",), 12))
-DISCARDS = "discards 12 changed files outside the mounts: /www/plugin/"
+DISCARDS = "leaves behind 12 changed files outside the mounts: /www/plugin/"
 
 
 @asynccontextmanager
@@ -85,7 +85,7 @@ async def test_a_failed_preview_does_not_prevent_a_drain(monkeypatch):
     monkeypatch.setattr(Client, "preview_drain_files", fail_with(Unavailable("no leader")))
     async with a_shop() as (made, _):
         status, _, err = await run_command(made, "node", "drain", "n1")
-        assert (status, "it is unknown whether this discards files" in err) == (0, True)
+        assert (status, "it is unknown whether this leaves behind files" in err) == (0, True)
 
 
 async def test_a_conversion_names_the_files_of_the_volumes_users_only():

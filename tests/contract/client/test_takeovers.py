@@ -479,5 +479,5 @@ async def test_the_plan_names_the_files_that_stay_in_composes_containers():
             replace(web, setup=setup),
         )
         warnings = "\n".join((await rig.start(write=Write(dry_run=True))).header.warnings)
-        assert "shop-web-1 discards 1 changed file outside the mounts: /app/.key" in warnings
-        assert "it is unknown whether replacing shop-db-1 discards files" in warnings
+        assert "shop-web-1 leaves behind 1 changed file outside the mounts: /app/.key" in warnings
+        assert "it is unknown whether replacing shop-db-1 leaves behind files" in warnings

@@ -25,9 +25,10 @@ def test_equal_replicas_share_a_line_and_unknown_ones_are_named():
     key, partial = ChangedFiles(("/key",), 1), ChangedFiles(("/a/",), 9, "too slow")
     found = {"a": key, "b": key, "c": ChangedFiles(), "d": partial, "e": ChangedFiles(problem="?")}
     assert describe_discarded_files(found.items()) == [
-        "replacing a, b discards 1 changed file outside the mounts: /key",
-        "replacing d discards 9 changed files outside the mounts: /a/; there may be more: too slow",
-        "it is unknown whether replacing e discards files outside the mounts: ?",
+        "replacing a, b leaves behind 1 changed file outside the mounts: /key",
+        "replacing d leaves behind 9 changed files outside the mounts: /a/; "
+        "there may be more: too slow",
+        "it is unknown whether replacing e leaves behind files outside the mounts: ?",
     ]
 
 
