@@ -30,7 +30,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     add_project_flags(parser)
     add_index_flag(parser)
-    parser.add_argument("-a", "--archive", action="store_true", help="keep owner and group")
+    parser.add_argument(
+        "-a", "--archive", action="store_true", help="give the files to the container's user"
+    )
     parser.add_argument("-L", "--follow-link", action="store_true", help="follow symbolic links")
     parser.add_argument("source", metavar="SOURCE", help="PATH, or [PROJECT/]SERVICE[.N]:PATH")
     parser.add_argument("target", metavar="TARGET", help="PATH, or [PROJECT/]SERVICE[.N]:PATH")
@@ -97,10 +99,10 @@ async def _copy_files(
                 f"standard input can be copied to one replica, and {name} has {len(tasks)}",
                 hint="choose one with --index",
             )
-        if args.archive:
-            context.warn("note: -a keeps the owners of the source, unlike in `docker compose`")
         for task in tasks:
-            options = CopyOptions(task, path, args.archive, follow_links=args.follow_link)
+            options = CopyOptions(
+                task, path, follow_links=args.follow_link, is_for_user=args.archive
+            )
             await copy_and_report(client, context, args, options, is_out=is_out)
         # With `SOURCE/.`, the directory's contents are copied, and so the name is ".".
         copied = posixpath.basename(args.source.rstrip("/"))

@@ -55,6 +55,8 @@ class CopyOptions:
             and a checksum. Where that is impossible, the engine's archive is sent.
         is_manifest: Read the manifest of the whole volume in place of an archive: a line for each
             file.
+        is_for_user: What is copied into a container belongs to its `user`, if it has one, as with
+            `docker cp -a`.
     """
 
     target: TaskTarget
@@ -64,6 +66,7 @@ class CopyOptions:
     volume: VolumeTarget | None = None
     is_exact: bool = False
     is_manifest: bool = False
+    is_for_user: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -797,9 +797,9 @@ class Runtime(Protocol):
         ...
 
     async def write_archive(
-        self, container_id: str, path: str, chunks: AsyncIterator[bytes]
+        self, container_id: str, path: str, chunks: AsyncIterator[bytes], *, chown: bool = False
     ) -> None:
-        """Unpack a tar stream into a directory of the container.
+        """Unpack a tar stream into a directory of the container; with `chown`, for its `user`.
 
         Raises:
             NotFound: The container or the directory does not exist.

@@ -211,13 +211,6 @@ logs-outlast-a-stop:
   reason: a log shipper must outlast a stop
   says: following until they start again
 
-cp-archive-keeps-owners:
-  scope: commands
-  compose: "`cp -a` gives files to the container's `user`, or to the local user"
-  dray: keeps the owners of the source
-  reason: a copy out and back in keeps its owners
-  says: -a keeps the owners
-
 config-orders-keys-differently:
   compose: "`config` prints the keys within a service in an order of its own, and indents lists"
   dray: prints most in alphabetical order and lists unindented, without a message

@@ -554,6 +554,7 @@ class CopyOptions(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     IS_EXACT_FIELD_NUMBER: _builtins.int
     IS_MANIFEST_FIELD_NUMBER: _builtins.int
+    IS_FOR_USER_FIELD_NUMBER: _builtins.int
     path: _builtins.str
     """Absolute path in the container: the directory to unpack into, or what to pack."""
     keep_owner: _builtins.bool
@@ -566,6 +567,8 @@ class CopyOptions(_message.Message):
     """
     is_manifest: _builtins.bool
     """Read the manifest of the whole volume in place of an archive: a line for each file."""
+    is_for_user: _builtins.bool
+    """What is copied into a container belongs to its `user`, if it has one, as with `docker cp -a`."""
     @_builtins.property
     def target(self) -> Global___TaskTarget:
         """The container."""
@@ -584,10 +587,11 @@ class CopyOptions(_message.Message):
         volume: Global___VolumeTarget | None = ...,
         is_exact: _builtins.bool = ...,
         is_manifest: _builtins.bool = ...,
+        is_for_user: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["target", b"target", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow_links", b"follow_links", "is_exact", b"is_exact", "is_manifest", b"is_manifest", "keep_owner", b"keep_owner", "path", b"path", "target", b"target", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow_links", b"follow_links", "is_exact", b"is_exact", "is_for_user", b"is_for_user", "is_manifest", b"is_manifest", "keep_owner", b"keep_owner", "path", b"path", "target", b"target", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -195,7 +195,7 @@ async def _serve_copy_to(node: Node, relay: Relay, options: CopyOptions) -> None
         _open_copy_target(node, options) as (container_id, path),
         spool_chunks(relay.receive_archive(), node.agent.data_directory) as archive,
     ):
-        await node.runtime.write_archive(container_id, path, archive)
+        await node.runtime.write_archive(container_id, path, archive, chown=options.is_for_user)
 
 
 @contextlib.asynccontextmanager

@@ -692,10 +692,10 @@ class DockerRuntime:
         return open_archive(self._client, container_id, path, follow_link=follow_link)
 
     async def write_archive(
-        self, container_id: str, path: str, chunks: AsyncIterator[bytes]
+        self, container_id: str, path: str, chunks: AsyncIterator[bytes], *, chown: bool = False
     ) -> None:
         """Unpack a tar stream into a directory of the container."""
-        await send_archive(self._client, container_id, path, chunks)
+        await send_archive(self._client, container_id, path, chunks, chown=chown)
 
     async def inspect_image(self, lookup: ImageLookup) -> ImageInfo:
         """Return the id of a local image and its digests in its repository, if it is there."""

@@ -396,14 +396,15 @@ def _parse_link_target(stat: str) -> str:
 
 
 async def send_archive(
-    client: EngineClient, container_id: str, path: str, chunks: AsyncIterator[bytes]
+    client: EngineClient, container_id: str, path: str, chunks: AsyncIterator[bytes], *, chown: bool
 ) -> None:
     """Unpack a tar stream into a directory of a container; see `Runtime.write_archive`."""
+    owner = {"copyUIDGID": "true"} if chown else {}
     async with client.stream(
         "PUT",
         f"/containers/{container_id}/archive",
         # Without it the engine removes a directory, with all its files, for a file of that name.
-        query={"path": path, "noOverwriteDirNonDir": "true"},
+        query={"path": path, "noOverwriteDirNonDir": "true", **owner},
         headers={"Content-Type": "application/x-tar"},
         upload=chunks,
     ) as stream:

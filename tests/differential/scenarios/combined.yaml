@@ -259,8 +259,8 @@ cp-to-a-service-with-a-user:
   steps:
     - compose up --wait
     - chown 12:34 a; compose cp a web:/plain && compose cp -a a web:/archived
-    - {do: "compose exec web stat -c %u:%g /plain /archived", differs: {cp-archive-keeps-owners: [stdout]}}
-    - {do: "compose cp -a web:/plain back && stat -c %u:%g back", differs: {cp-archive-keeps-owners: [stdout]}}
+    - compose exec web stat -c %u:%g /plain /archived
+    - compose cp -a web:/plain back && stat -c %u:%g back
 
 config-resolves-env-files-and-drops-unused-resources:
   compose:

@@ -352,9 +352,9 @@ async def test_an_uploaded_archive_is_unpacked_only_once_fully_received(
     events = []
     write_archive, receive = FakeRuntime.write_archive, relay_module.Relay.receive_archive
 
-    async def write(*arguments):
+    async def write(*arguments, **options):
         events.append("unpacking")
-        await write_archive(*arguments)
+        await write_archive(*arguments, **options)
 
     async def archive(relay):
         async for chunk in receive(relay):

@@ -446,9 +446,9 @@ class FakeRuntime:
         return self._engine.opened.get(container_id, {}) if container is None else container.files
 
     async def write_archive(
-        self, container_id: str, path: str, chunks: AsyncIterator[bytes]
+        self, container_id: str, path: str, chunks: AsyncIterator[bytes], *, chown: bool = False
     ) -> None:
-        """Unpack a tar stream into a directory of the container."""
+        """Unpack a tar stream into a directory of the container; its files have no owners."""
         files = await self._files(container_id)
         if files.get(path, b"") is not None:
             raise NotFound(f"{path} is no folder in the container")
