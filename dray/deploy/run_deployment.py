@@ -17,7 +17,7 @@ from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
 from dray.deploy.removed import write_when_ready
 from dray.deploy.run_plan import plan_run
 from dray.deploy.source import describe_source_change, is_from_elsewhere
-from dray.errors import DrayError, NotFound
+from dray.errors import DrayError
 from dray.files import DiskFiles
 from dray.model import (
     ConstraintOp,
@@ -27,6 +27,7 @@ from dray.model import (
     ProjectSource,
     ProjectSpec,
     ServiceSpec,
+    VolumeSpec,
 )
 from dray.views import ChangeKind, ServiceChange, SlotState
 
@@ -65,12 +66,8 @@ class RunDeployment(Deployment):
         # `-v shop_data:/data` names the project's volume `data`.
         keys = {volume.name: volume.key for volume in project.volumes}
         keys |= {volume.key: volume.key for volume in project.volumes}
-        for volume in parsed.project.volumes:
-            if volume.key not in keys:  # as a volume of the project, `down -v` would delete it
-                raise NotFound(
-                    f"the file has no volume {volume.key}",
-                    hint="declare it under `volumes:`; `external: true` keeps it after `down`",
-                )
+        outside = (VolumeSpec.on_demand(v.key) for v in parsed.project.volumes if v.key not in keys)
+        volumes = tuple(sorted((*project.volumes, *outside), key=lambda volume: volume.key))
         mounts = tuple(
             replace(mount, source=keys.get(mount.source, mount.source))
             for mount in run.task.container.mounts
@@ -79,7 +76,7 @@ class RunDeployment(Deployment):
         services[name] = replace(run, task=replace(run.task, container=container))
         self.loaded = replace(
             self.loaded,
-            project=replace(project, services=tuple(services.values())),
+            project=replace(project, services=tuple(services.values()), volumes=volumes),
             local_sources=self.loaded.local_sources | {mount.source for mount in binds},
         )
         return await self._tie_if_needed(client, binds)

@@ -11,6 +11,9 @@ from dray.model.extensions import PackingPolicy
 from dray.model.service import ServiceSpec
 from dray.model.values import StringMap
 
+# A label and no field of its own: a release that does not know it still never deletes the volume.
+_ON_DEMAND_LABEL: Final = ("dray.on-demand", "true")
+
 # Paths that exist on every host.
 _SYSTEM_PATHS: Final = frozenset(
     {
@@ -154,6 +157,16 @@ class VolumeSpec:
     has_explicit_single_copy: bool = False
     local: LocalDirectory | None = None
     has_explicit_interval: bool = False
+
+    @classmethod
+    def on_demand(cls, name: str) -> VolumeSpec:
+        """Return an external volume that is created if no node has it, as for `run -v NAME:…`."""
+        return cls(name, name, external=True, labels=(_ON_DEMAND_LABEL,))
+
+    @property
+    def is_on_demand(self) -> bool:
+        """Whether the volume is created outside the project if no node has it."""
+        return self.external and _ON_DEMAND_LABEL in self.labels
 
 
 @dataclass(frozen=True, slots=True)

@@ -98,13 +98,6 @@ run-is-no-replica:
   reason: proxies would send it the service's requests, and a failing check would stop it
   says: neither the labels nor the health check
 
-run-volume-is-declared:
-  scope: commands
-  compose: "`run -v NAME:/path` creates a volume outside the project if the file has no NAME"
-  dray: refuses it
-  reason: the cluster tracks the node of a volume through its project
-  says: declare it under
-
 run-path-is-on-this-host:
   scope: commands
   compose: "`run -v ./out:/out` always works, as does a run of a service that mounts a path of the host"

@@ -89,7 +89,12 @@ from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence,
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
 from dray.node.resources.memory_kills import MemoryKills
 from dray.node.runtime.core.exits import KILLED_EXIT_CODE, format_log_tail
-from dray.node.runtime.core.volumes import VolumePlan, build_volume_request, plan_volumes
+from dray.node.runtime.core.volumes import (
+    VolumePlan,
+    build_volume_request,
+    plan_missing_volume,
+    plan_volumes,
+)
 from dray.node.runtime.failures import EngineFailed
 from dray.node.runtime.interface import (
     Container,
@@ -521,17 +526,10 @@ class TaskStepExecutor:
                 return Refused(RefusalKind.OTHER, str(error), retryable=True)
         for name in plan.required_names:
             if not await self._runtime.volume_exists(name):
-                if any(spec.external and spec.name == name for spec in parts.volumes):
-                    text = f"the external volume {name} is not on this node: see `dray volume ls`"
-                    return Refused(RefusalKind.VOLUME_MISSING, text)
-                is_replicated = any(request.name == name for request in replicated)
-                empty = f"`docker volume create {name}` on {work.node_name} to start empty"
-                command = "`dray volume failover`" if is_replicated else empty
-                return Refused(
-                    RefusalKind.VOLUME_MISSING,
-                    f"volume {name} is no longer on this node, and is not created again because "
-                    f"its data would be missing: restore it, or run {command}",
-                )
+                missing = plan_missing_volume(name, parts, work.node_name)
+                if isinstance(missing, Refused):
+                    return missing
+                plan = replace(plan, to_create=(*plan.to_create, missing))
         for request in plan.to_create:
             if is_restart and await self._runtime.volume_exists(request.name):
                 continue

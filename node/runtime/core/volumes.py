@@ -133,6 +133,23 @@ def plan_volumes(
     return VolumePlan(tuple(resolved), tuple(to_create.values()), tuple(required))
 
 
+def plan_missing_volume(name: str, parts: ProjectParts, node_name: str) -> VolumeRequest | Refused:
+    """Return why a task cannot start without a required volume, or the request that creates it."""
+    specs = [spec for spec in parts.volumes if spec.name == name]
+    if any(spec.is_on_demand for spec in specs):
+        return VolumeRequest(name)  # without the project's labels, so `down -v` leaves it
+    if any(spec.external for spec in specs):
+        text = f"the external volume {name} is not on this node: see `dray volume ls`"
+        return Refused(RefusalKind.VOLUME_MISSING, text)
+    empty = f"`docker volume create {name}` on {node_name} to start empty"
+    command = "`dray volume failover`" if any(spec.copies > 1 for spec in specs) else empty
+    return Refused(
+        RefusalKind.VOLUME_MISSING,
+        f"volume {name} is no longer on this node, and is not created again because "
+        f"its data would be missing: restore it, or run {command}",
+    )
+
+
 def build_volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) -> VolumeRequest:
     """Return the request that creates a project's volume, with its ownership labels."""
     # Scripts for Swarm find a stack's volumes by this label.

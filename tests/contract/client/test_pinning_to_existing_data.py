@@ -12,7 +12,9 @@ import pytest
 from dray.access.identity import IdentityKind
 from dray.client import Write
 from dray.errors import FailedPrecondition, RevisionConflict, Unavailable
-from dray.model import Availability, Epoch
+from dray.model import Availability, Epoch, ProjectParts, ProjectSpec, VolumeSpec
+from dray.node.runtime.core.volumes import plan_missing_volume
+from dray.node.runtime.interface import VolumeRequest
 from dray.scheduler.features.volumes import copy_search
 from dray.scheduler.features.volumes.core.inventory.unused_copies import list_unused_copy_symptoms
 from dray.scheduler.features.volumes.handlers import inventory
@@ -28,6 +30,7 @@ from dray.views import (
     DataInventory,
     DataWriter,
     Role,
+    RunOptions,
     ServiceSelection,
     StorageAnswer,
     StoredVolume,
@@ -352,6 +355,28 @@ async def test_a_revert_reports_existing_data_for_the_mount_that_it_restores(sco
         target = ("shop/db", "1") if scope == "service" else ("-p", "shop")
         status, _, err = await run_command(rig.made, "revert", "--detach", *target)
         assert (status, "existing data in /srv/db on n3" in err) == (0, True)
+
+
+@pytest.mark.parametrize("exists", [True, False])
+async def test_a_run_finds_a_volume_that_the_file_lacks_and_down_leaves_it(exists):
+    """If no node has it, the run's node creates it."""
+    text = "services: {app: {image: app, network_mode: none, volumes: ['dumps:/a']}}\n"
+    text += "volumes: {dumps: {}}"
+    (app,) = (await asyncio.to_thread(load_project, text)).services
+    async with three_nodes() as rig:
+        if exists:
+            rig.store(3, DataEntry("dumps", True))
+        await rig.client.apply_project(
+            ProjectSpec("shop", volumes=(VolumeSpec.on_demand("dumps"),))
+        )
+        reply = await rig.client.run_service("shop", "app", RunOptions(spec=app))
+        assert "no node has" not in "".join(reply.header.warnings)
+        await rig.made.write()
+        assert rig.pins == ({"dumps": "n3"} if exists else {})
+        (volume,) = rig.snapshot.projects["shop"].spec.volumes
+        missing = plan_missing_volume("dumps", ProjectParts("shop", volumes=(volume,)), "n1")
+        assert missing == VolumeRequest("dumps")
+        assert (await rig.client.remove_project("shop", remove_volumes=True)).volumes == ()
 
 
 async def test_a_constraint_away_from_an_external_volume_is_refused():

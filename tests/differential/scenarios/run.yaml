@@ -75,8 +75,15 @@ run-without-a-terminal-a-volume-or-this-host:
     services: {app: {<<: *idle, deploy: {placement: {constraints: [node.hostname != host1]}}}}
   steps:
     - {do: compose run --rm -it app true, differs: {run-tty-needs-no-terminal: [exit]}}
-    - {do: "compose run --rm -v undeclared:/a app true", differs: {run-volume-is-declared: [exit]}}
+    - "compose run --rm -v undeclared:/a app true"
     - {do: "compose run --rm -v .:/a app true", differs: {run-path-is-on-this-host: [exit]}}
+
+run-volume-outside-the-project:
+  compose: *app
+  steps:
+    - compose run --rm -v ${PROJECT}-dumps:/a app touch /a/dump
+    - compose down -v
+    - compose run --rm -v ${PROJECT}-dumps:/a app ls /a
 
 run-forwards-signals:
   compose: *app

@@ -299,6 +299,8 @@ class _Decision:
         if entries := self._entries.get(use.name):
             message += f"is only on {self._describe(entries)}, where {service} cannot run"
             hint = f"let it run there; `dray volume cp {use.name}:/. DIR` copies the files"
+        elif use.mount.volume is not None and use.mount.volume.is_on_demand:
+            return
         else:
             message += "no node has"
             hint = f"correct its name, or run `docker volume create {use.name}` on a node"
