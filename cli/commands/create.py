@@ -1,6 +1,6 @@
 """Deploy a project without starting its services, as `dray up --no-start` does.
 
-A service with one replica gets its container and volumes, and `dray start` or `dray up` starts it.
+Replicas get their containers and volumes, and `dray start` or `dray up` starts them.
 Services that run already are updated, and keep running.
 """
 

@@ -74,7 +74,7 @@ class ServiceRecord:
         skips_comparison: The update to it is not compared with the old revision's requests.
         files: The contents of its configs and of its copies of mounted files. An entry without a
             digest stands for a content that an earlier release has not kept.
-        creates_container: The service is stopped, but its replica gets a container, as with
+        creates_container: The service is stopped, but its replicas get containers, as with
             `dray create`.
     """
 

@@ -381,12 +381,16 @@ class ServiceSpec:
     local_paths: tuple[LocalPath, ...] = field(default=(), compare=False)
 
     def can_create_container(self, replicas: int) -> bool:
-        """Return whether a service with so many replicas can have a container before it starts.
+        """Return whether a service with so many replicas can have containers before it starts.
 
-        Docker creates a container that shares a namespace only beside that namespace's owner.
+        Docker creates a container that shares a namespace only beside that namespace's owner. The
+        nodes of data that each replica has to itself are found only when it starts.
         """
-        is_single = replicas == 1 and self.mode.kind not in GLOBAL_KINDS
-        return is_single and self.keeps_containers and not self.task.lenders
+        container = self.task.container
+        is_apart = container.placeholders or 0 < self.placement.replicas_per_node_max < replicas
+        has_own_data = replicas > 1 and bool(container.mounts) and is_apart
+        is_counted = self.mode.kind is ServiceModeKind.REPLICATED
+        return is_counted and self.keeps_containers and not (self.task.lenders or has_own_data)
 
     @property
     def takes_pin(self) -> bool:

@@ -225,8 +225,8 @@ names-keep-their-hyphens:
 create-makes-no-container:
   scope: commands
   compose: "`create` and `up --no-start` make all containers, and leave a changed service stopped"
-  dray: makes those of jobs, global services, and services with several replicas or a shared namespace at their start; updates services that run
-  reason: replicas are spread when they start, and a healthy service is not stopped
+  dray: makes those of jobs, global services, and replicas with a shared namespace or data of their own at their start; updates services that run
+  reason: their nodes depend on what runs then, and a healthy service is not stopped
   says: created at their first start
 
 scaling-up-updates:

@@ -94,6 +94,7 @@ from dray.scheduler.planning.reconcile.slots import (
     UnchangedSlotCheck,
     create_first_task,
     find_files_left_by_move,
+    plan_container,
     plan_slot,
     stop_or_forget_tasks,
 )
@@ -203,8 +204,8 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         is_store=key in context.assigned_tasks
         and is_store(target_record.spec.task.container, get_listening_ports(context.snapshot, key)),
     )
-    if context.snapshot.awaits_container(record):
-        plan.start_actions += _plan_container(context, record, wanted.pop(1), pinning)
+    for number in context.snapshot.list_uncreated_slots(record):
+        plan.start_actions += plan_container(context, record, number, wanted.pop(number), pinning)
     if record.spec.mode.kind in JOB_KINDS:
         # A rollout from before it became a job would never end.
         _record_rollout_change(plan, key, None, context.snapshot.rollouts.get(key))
@@ -265,7 +266,7 @@ def _desired_slots(
         return nodes, VolumePinning(), {}
     tasks = [item for items in held.values() for item in items]
     pinning = compute_volume_pinning(context, key, target.spec, tasks)
-    slots = range(1, (record.spec.mode.replicas or context.snapshot.awaits_container(record)) + 1)
+    slots = context.snapshot.list_uncreated_slots(record) or range(1, record.spec.scale + 1)
     wanted: dict[int, NodeId | None] = dict.fromkeys(slots, pinning.node_id)
     per_slot = per_slot_pinnings(context, key, target.spec, wanted, held)
     wanted |= {
@@ -275,18 +276,6 @@ def _desired_slots(
         if number in wanted:
             wanted[number] = wanted[number] or node_id
     return wanted, pinning, per_slot
-
-
-def _plan_container(
-    context: PlanningContext, record: ServiceRecord, node_id: NodeId | None, pinning: VolumePinning
-) -> list[Action]:
-    """Return the task that gets a stopped service its container; `kept_tasks` then keeps it."""
-    slot = SlotKey(record.project, record.spec.name, 1)
-    is_taken = slot in context.snapshot.kept_tasks or context.assigned_tasks.get(slot.service_key)
-    if is_taken or pinning.is_unsatisfiable:
-        return []
-    action = create_first_task(context, slot, record.revision, node_id, pinning.volumes_to_pin)
-    return [replace(action, is_stopped=True)]
 
 
 def _with_per_slot_pins(

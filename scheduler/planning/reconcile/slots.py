@@ -26,6 +26,7 @@ from dray.model import (
     AttemptState,
     Health,
     ServiceKey,
+    ServiceRecord,
     ServiceRevision,
     ServiceSpec,
     SlotKey,
@@ -42,6 +43,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StopTask,
 )
 from dray.scheduler.planning.reconcile.data.anonymous_pins import find_unpinned_files
+from dray.scheduler.planning.reconcile.data.volumes import VolumePinning
 from dray.scheduler.planning.reconcile.failover import (
     awaits_handover,
     find_project_wait,
@@ -213,6 +215,25 @@ def create_first_task(
 ) -> CreateTask:
     """Return the action that creates the first task of a slot."""
     return CreateTask(slot, context.new_task_id(), revision, ActionReason.NEW_SLOT, pinned_to, pins)
+
+
+def plan_container(
+    context: PlanningContext,
+    record: ServiceRecord,
+    number: int,
+    node_id: NodeId | None,
+    pinning: VolumePinning,
+) -> list[Action]:
+    """Return the task that gets a stopped replica its container; `kept_tasks` then keeps it.
+
+    A task that is told to stop reserves nothing, so replicas are spread by being placed together.
+    """
+    slot = SlotKey(record.project, record.spec.name, number)
+    has_task = context.assigned_tasks.get(slot.service_key, {}).get(number)
+    if has_task or slot in context.snapshot.kept_tasks or pinning.is_unsatisfiable:
+        return []
+    action = create_first_task(context, slot, record.revision, node_id, pinning.volumes_to_pin)
+    return [replace(action, is_stopped=True)]
 
 
 def stop_or_forget_tasks(

@@ -328,8 +328,8 @@ class ClusterState:
         record = self.snapshot.services.get(key)
         if record is None or record.spec.dray.schedule:  # then only its runs have tasks
             return ()
-        if self.snapshot.awaits_container(record):
-            return (1,)
+        if uncreated := self.snapshot.list_uncreated_slots(record):
+            return uncreated
         if record.spec.mode.kind in _REPLICATED_KINDS or record.spec.is_stopped:
             return range(1, record.spec.mode.replicas + 1)
         kept = {slot.slot for slot in self.snapshot.kept_tasks if slot.service_key == key}

@@ -222,12 +222,15 @@ class Snapshot:
     entry: EntrySettings | None = None
     entry_decision: EntryDecision | None = None
 
-    def awaits_container(self, record: ServiceRecord) -> bool:
-        """Return whether a stopped service is to have a container, and no node keeps one."""
-        if not record.creates_container:
-            return False
-        kept = self.kept_tasks.get(SlotKey(record.project, record.spec.name, 1))
-        return kept is None or kept.service_revision != record.revision
+    def list_uncreated_slots(self, record: ServiceRecord) -> list[int]:
+        """Return the slots of a stopped service that are to have a container, and have none."""
+        return [
+            number
+            for number in range(1, record.stopped_replicas + 1 if record.creates_container else 0)
+            if (kept := self.kept_tasks.get(SlotKey(record.project, record.spec.name, number)))
+            is None
+            or kept.service_revision != record.revision
+        ]
 
     def service_revision(self, key: ServiceKey, revision: ServiceRevision) -> ServiceRecord | None:
         """Return a revision of a service, the newest or an older one; None: it is not kept."""

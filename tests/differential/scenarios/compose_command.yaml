@@ -113,12 +113,20 @@ compose-up-renews-anonymous-volumes:
 compose-create-starts-nothing:
   compose: {services: {db: *idle, web: {<<: *idle, depends_on: [db]}, later: {<<: *idle, profiles: [later]}}}
   steps:
-    - do: compose create --scale web=2 --pull missing --quiet-pull --no-build --remove-orphans -y
-      differs: {create-makes-no-container: [containers]}
+    - compose create --scale web=2 --pull missing --quiet-pull --no-build --remove-orphans -y
     - compose ps -q; compose ps -a --format '{{.Name}} {{.State}}'
-    - {do: compose start, differs: {create-makes-no-container: [containers]}}
+    - compose start
     - compose --dry-run create --build --force-recreate >&2; compose create --no-recreate --scale web=2
     - compose up --no-start later
+
+compose-create-leaves-a-global-service-for-its-start:
+  compose: {services: {agent: {<<: *idle, deploy: {mode: global, placement: {constraints: [node.hostname == host1]}}}}}
+  steps:
+    - {do: compose create, differs: {create-makes-no-container: [containers]}}
+    - {do: compose start, differs: {create-makes-no-container: [containers]}}
+    - compose stop
+    - compose ps -a --format '{{.Name}} {{.State}}'
+    - compose start
 
 compose-obeys-docker-stop-and-start:
   compose:

@@ -489,6 +489,21 @@ def test_a_created_service_gets_one_container_and_starts_in_it():
     assert cluster.locate() == {step.action.task_id: node}
 
 
+@pytest.mark.parametrize("options", ["", "volumes: ['data:/data'], "])
+def test_created_replicas_are_spread_as_at_a_start_and_start_in_their_containers(options):
+    """Those that share a volume are beside it."""
+    started = Cluster(options + "deploy: {replicas: 4}").locate()
+    cluster = Cluster(options + "deploy: {replicas: 0}")
+    cluster.revise(stopped_replicas=4, creates_container=True)
+    cluster.settle()
+    created = {task.task_id: task.node_id for task in cluster.snapshot.kept_tasks.values()}
+    assert (cluster.locate(), sorted(created.values())) == ({}, sorted(started.values()))
+    spec = cluster.snapshot.services[WEB].spec.scaled(4)
+    cluster.revise(spec, stopped_replicas=0, creates_container=False)
+    cluster.settle()
+    assert cluster.locate() == created
+
+
 @pytest.mark.parametrize(
     ("options", "is_startable"),
     [
