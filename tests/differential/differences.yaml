@@ -34,7 +34,7 @@ up-waits-until-its-timeout:
   says: not done after
 
 job-container-is-removed:
-  compose: keeps the exited container of a service that others wait for to complete
+  compose: keeps the exited container of a job, or of a service that others wait for to complete
   dray: removes it, and keeps its exit code and logs
   reason: the result must outlive the node
   says: containers are removed when they end

@@ -42,7 +42,7 @@ terminal() { script --quiet --return --command "$*" /dev/null; }
 """
 # The stdout of these commands is a progress report, which each program words in its own way.
 PROGRESS_COMMAND = re.compile(
-    r"(\w+=\S* )*compose( -\S+( [^-\s]\S*)??)* (up|down|stop|start|restart|scale)\b[^|;&\n]*"
+    r"(\w+=\S* )*compose( -\S+( [^-\s]\S*)??)* (up|down|create|stop|start|restart|scale)\b[^|;&\n]*"
 )
 COPY_REPORT = re.compile(r"\d+ bytes copied (from|to) .*\n")  # Compose writes its own to stderr
 _ports = itertools.count(21000, 10)

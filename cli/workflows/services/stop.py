@@ -114,6 +114,11 @@ def _select_stoppable(
         if spec.dray.run is not None and not spec.dray.run.due_unix_s:
             context.warn(f"{name} keeps running: `dray stop {project}/{name}` stops it")
         elif spec.is_stoppable and not (runs_once and _has_finished(service)):
+            if runs_once:
+                context.warn(
+                    f"note: {name} has not finished, so a start runs it anew; "
+                    "a job's containers are removed when they end"
+                )
             stoppable[name] = spec
     return stoppable
 

@@ -116,7 +116,7 @@ compose-create-starts-nothing:
     - compose create --scale web=2 --pull missing --quiet-pull --no-build --remove-orphans -y
     - compose ps -q; compose ps -a --format '{{.Name}} {{.State}}'
     - compose start
-    - compose --dry-run create --build --force-recreate >&2; compose create --no-recreate --scale web=2
+    - compose --dry-run create --build --force-recreate >&2; compose create --no-recreate --scale web=2 >&2
     - compose up --no-start later
 
 compose-create-leaves-a-global-service-for-its-start:
