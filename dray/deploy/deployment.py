@@ -56,6 +56,7 @@ from dray.deploy.source import (
     build_source,
     describe_source_change,
     drops_settings,
+    inherit_files,
     inherit_remotes,
     is_from_elsewhere,
 )
@@ -230,17 +231,20 @@ class Deployment:
         self._recreated.update(item.service for item in self._rebuilds)
         self._source_change = describe_source_change(name, old_source, self._source)
         if old_source and self._source_change:
-            replaced = self._selected_services.intersection(deployed)
-            self.replaces_other_source = await asyncio.to_thread(
-                lambda: (
-                    is_from_elsewhere(old_source, self._source, self.directory, DiskFiles())
-                    or drops_settings(
-                        old_source, self._source, replaced, self.directory, DiskFiles()
-                    )
-                )
-            )
+            await asyncio.to_thread(self._compare_sources, old_source, deployed)
         self._source = inherit_remotes(old_source, self._source)
         return self._source_change
+
+    def _compare_sources(self, old: ProjectSource, deployed: Collection[str]) -> None:
+        """Decide whether the deployment replaces what other files have deployed; blocks."""
+        new, place = self._source, (self.directory, DiskFiles())
+        replaced = self._selected_services.intersection(deployed)
+        self.replaces_other_source = is_from_elsewhere(old, new, *place) or drops_settings(
+            old, new, replaced, *place
+        )
+        if not self.replaces_other_source:
+            spared = {spec.name for spec in self._list_other_services()}
+            self._source = inherit_files(old, new, spared, *place)
 
     def refuse_unmeant_replacement(self) -> None:
         """Refuse to replace a project from other files, if only its directory names it.

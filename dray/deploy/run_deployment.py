@@ -132,6 +132,8 @@ class RunDeployment(Deployment):
             plan = plan_run(
                 project, self._options.services[0], self._deployed, may_update=may_update, held=held
             )
+            if not may_update:
+                await self._start_deployed_dependencies(client, project)
             response = await write_when_ready(
                 client,
                 self._output,
@@ -164,6 +166,20 @@ class RunDeployment(Deployment):
         self._report_lifecycle(plan.project)
         await self._update_directories(client, plan.project)
         return plan.service, response.services
+
+    async def _start_deployed_dependencies(self, client: Client, project: ProjectSpec) -> None:
+        """Start the stopped dependencies with the definitions that they were deployed with."""
+        needed = {service.name for service in project.services} - {self._options.services[0]}
+        records = (
+            service.record for service in (await client.list_services(project.name)).services
+        )
+        stopped = {
+            record.spec.name: record.stopped_replicas
+            for record in records
+            if record.spec.name in needed and record.stopped_replicas
+        }
+        if stopped:
+            await client.scale_services(project.name, stopped)
 
     async def _hold_dependencies(
         self, client: Client, project: ProjectSpec, credentials: Mapping[str, bytes]

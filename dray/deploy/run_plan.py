@@ -36,7 +36,7 @@ def plan_run(
 
     Args:
         project: The service and its dependencies.
-        may_update: Dependencies that run are updated if they have changed.
+        may_update: Deployed dependencies are updated if they have changed.
         held: Dependencies that stay as deployed even so.
 
     Raises:
@@ -46,10 +46,12 @@ def plan_run(
     run = next(service for service in project.services if service.name == name)
     running = {service.name: service for service in deployed.services if not service.is_stopped}
     omitted = {name, *held, *(pre_start_name(name, n + 1) for n in range(len(run.depends_on)))}
+    if not may_update:
+        omitted |= {service.name for service in deployed.services}
     services = tuple(
         _keep_replicas(service, running.get(service.name))
         for service in project.services
-        if service.name not in omitted and (may_update or service.name not in running)
+        if service.name not in omitted
     )
     names = {service.name for service in services}
     kept = [service for service in deployed.services if service.name not in names]

@@ -132,10 +132,43 @@ def drops_settings(
         return False
     if not _are_same_files(old.env_files, new.env_files):
         return True
-    paths = (os.path.join(directory, name) for name in old.files if name not in new.files)
-    left_out = tuple(filter(files.exists, paths))
-    names = read_service_names(LoadRequest(files=left_out), files)
-    return names is None or not names.isdisjoint(services)
+    return bool(_list_left_out(old, new, services, directory, files))
+
+
+def inherit_files(
+    old: ProjectSource,
+    new: ProjectSource,
+    spared: Collection[str],
+    directory: str,
+    files: FileSystem,
+) -> ProjectSource:
+    """Return a source to store, which still names the files of services that stay as deployed.
+
+    Otherwise `up SERVICE` with a forgotten file would let the next `up` forget it unasked.
+    """
+    if not spared:
+        return new
+    left_out = _list_left_out(old, new, spared, directory, files)
+    kept = [name for name in old.files if name in left_out or name in new.files]
+    names = tuple(dict.fromkeys((*kept, *new.files))) if left_out else new.files
+    return replace(new, files=_fit_names(names), env_files=new.env_files or old.env_files)
+
+
+def _list_left_out(
+    old: ProjectSource,
+    new: ProjectSource,
+    services: Collection[str],
+    directory: str,
+    files: FileSystem,
+) -> list[str]:
+    """Return the Compose files that a new source lacks, and that may define some services."""
+
+    def may_define(path: str) -> bool:
+        names = read_service_names(LoadRequest(files=(path,)), files)
+        return names is None or not names.isdisjoint(services)
+
+    paths = {name: os.path.join(directory, name) for name in old.files if name not in new.files}
+    return [name for name, path in paths.items() if files.exists(path) and may_define(path)]
 
 
 def _are_same_files(old: tuple[str, ...], new: tuple[str, ...]) -> bool:

@@ -80,7 +80,7 @@ def prepare_run(args: argparse.Namespace, context: Context, connection: Connecti
         # The files of another repository must not get at the project's data by chance.
         is_chosen = is_chosen or not deployment.is_foreign_to(deployed.source)
         if difference:
-            effect = "running dependencies stay" if is_chosen else f"{name} runs"
+            effect = "its dependencies stay" if is_chosen else f"{name} runs"
             context.warn(f"warning: {difference}; {effect} as deployed")
         if is_chosen or not difference:
             return _deploy_dependencies(

@@ -42,7 +42,7 @@ def test_a_run_mounts_its_secret_under_another_key_than_the_deployed_one():
 
 @pytest.mark.parametrize(
     ("replicas", "may_update", "expected"),
-    [(5, True, (DB.scaled(5),)), (5, False, ()), (0, False, (DB,))],
+    [(5, True, (DB.scaled(5),)), (5, False, ()), (0, False, ()), (0, True, (DB,))],
 )
 def test_a_run_starts_a_stopped_dependency_and_keeps_a_running_ones_replicas(
     replicas, may_update, expected
