@@ -713,9 +713,8 @@ def _slots_that_must_stay(
         plan.add_note(key, reasons.ReplacementStarting(key.service, first, node))
     for item in (item for items in held.values() for item in items):
         node_state = context.observed.nodes.get(item.node_id)
-        if path := find_files_left_by_move(context, spec, item):
+        if wait := find_files_left_by_move(context, spec, item):
             stay |= {item.task.slot.slot}
-            wait = reasons.AnonymousVolumeStays(path, key.service)
             if all(note.reason != wait for note in plan.notes):
                 plan.add_note(key, wait)
         if (

@@ -33,6 +33,7 @@ from dray.model import (
     UpdateOrder,
 )
 from dray.names import NodeId
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.placement.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.actions import (
     Action,
@@ -43,6 +44,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StopTask,
 )
 from dray.scheduler.planning.reconcile.data.anonymous_pins import find_unpinned_files
+from dray.scheduler.planning.reconcile.data.layer_databases import find_reported_layer
 from dray.scheduler.planning.reconcile.data.volumes import VolumePinning
 from dray.scheduler.planning.reconcile.failover import (
     awaits_handover,
@@ -519,15 +521,25 @@ def _reason_to_move(
     )
 
 
-def find_files_left_by_move(context: PlanningContext, spec: ServiceSpec, item: AssignedTask) -> str:
-    """Return the anonymous volume that keeps a task on a drained or unsuitable node, or ""."""
+def find_files_left_by_move(
+    context: PlanningContext, spec: ServiceSpec, item: AssignedTask
+) -> reasons.Reason | None:
+    """Return the files that keep a task on a drained or unsuitable node; None: it may leave.
+
+    A drain also waits until the node has inspected the container (`find_move_obstacle`).
+    """
     node = context.node_observation(item.node_id)
-    if item.task.stop or node is None or not node.anonymous_data:
-        return ""
-    is_unwanted = context.is_drained(item.node_id) or not _is_node_still_eligible(
-        context, spec, item.node_id
+    if item.task.stop or node is None or not (node.anonymous_data or node.layers):
+        return None
+    is_unsuitable = not _is_node_still_eligible(context, spec, item.node_id)
+    if not (is_unsuitable or context.is_drained(item.node_id)):
+        return None
+    if path := find_unpinned_files(context.snapshot, node, item.task.slot):
+        return reasons.AnonymousVolumeStays(path, spec.name)
+    layer = find_reported_layer(context, item.node_id, item.task) if is_unsuitable else None
+    return (
+        reasons.LayerDatabaseStays(layer.databases[0].path) if layer and layer.databases else None
     )
-    return find_unpinned_files(context.snapshot, node, item.task.slot) if is_unwanted else ""
 
 
 def _is_sidecar_left_behind(

@@ -409,6 +409,21 @@ def start_with_database(options=""):
     return cluster, node
 
 
+def test_a_database_in_a_container_stays_on_a_node_that_no_longer_suits_it():
+    """A changed label or constraint is no deployment of the container."""
+    cluster, node = start_with_database()
+    before, spec = cluster.locate(), cluster.snapshot.services[WEB].spec
+    text = f"deploy: {{placement: {{constraints: [node.id != {node}]}}}}"
+    [elsewhere] = load_project(f"services: {{web: {{image: web, {text}}}}}").services
+    cluster.revise(replace(spec, placement=elsewhere.placement))
+    cluster.settle()
+    assert cluster.locate() == before
+    assert reasons.LayerDatabaseStays("/app/db.sqlite") in cluster.notes
+    cluster.layers = {}
+    cluster.settle()
+    assert node not in cluster.locate().values()
+
+
 @pytest.mark.parametrize("is_stopped", [False, True])
 def test_a_database_in_a_container_is_waited_for_while_its_node_is_down(is_stopped):
     """A new leader has no report of that node, and the node has none just after its return."""
