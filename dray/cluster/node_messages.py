@@ -334,8 +334,8 @@ class NodeVolume:
         is_releasable: For an adopted volume: a removal takes the project's labels from it; it is
             then not reported.
         is_unused: For an anonymous volume: its slot now runs on this node without it.
-        is_local_plugin: Its driver is a plugin whose scope is not global, so other nodes may lack
-            its data.
+        is_local_plugin: The volume's driver is a plugin whose scope is not global, so other nodes
+            may lack its data.
     """
 
     project: str

@@ -1405,7 +1405,7 @@ class NodeVolume(_message.Message):
     is_unused: _builtins.bool
     """For an anonymous volume: its slot now runs on this node without it."""
     is_local_plugin: _builtins.bool
-    """Its driver is a plugin whose scope is not global, so other nodes may lack its data."""
+    """The volume's driver is a plugin whose scope is not global, so other nodes may lack its data."""
     def __init__(
         self,
         *,
