@@ -160,7 +160,7 @@ class Writer:
             stop_grace_s=options.stop_grace_s if options.HasField("stop_grace_s") else None,
             running_images=images,
             has_service_ended=state.has_service_ended,
-            has_stopped_replica=state.has_stopped_replica,
+            has_ended_replica=state.has_ended_replica,
             is_service_working=is_working,
         )
 

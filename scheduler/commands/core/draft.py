@@ -43,7 +43,7 @@ class WriteContext:
         running_images: The images of tasks whose tag names another image now.
         has_service_ended: Returns whether all slots of a service's newest revision have exited
             permanently. None: unknown.
-        has_stopped_replica: Returns whether a user has stopped a task of a service with Docker.
+        has_ended_replica: Returns whether a replica of a service has ended, and is not restarted.
         is_service_working: Returns whether a task of a service may be running. None: unknown.
     """
 
@@ -62,7 +62,7 @@ class WriteContext:
     stopped_replicas: tuple[tuple[str, int], ...] = ()
     running_images: tuple[RunningImage, ...] = ()
     has_service_ended: Callable[[ServiceRecord], bool] | None = None
-    has_stopped_replica: Callable[[ServiceKey], bool] = lambda _: False
+    has_ended_replica: Callable[[ServiceKey], bool] = lambda _: False
     is_service_working: Callable[[ServiceRecord], bool] | None = None
 
 

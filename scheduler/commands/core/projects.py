@@ -530,9 +530,9 @@ def _edit_applied_services(
 
 
 def _resume_edit(record: ServiceRecord, call: WriteContext) -> ServiceEdit:
-    """Return an unchanged service's edit: a new revision starts what `docker stop` has stopped."""
+    """Return an unchanged service's edit: a new revision starts the replicas that have ended."""
     key = ServiceKey(record.project, record.spec.name)
-    if record.spec.is_stopped or not call.has_stopped_replica(key):
+    if record.spec.is_stopped or not call.has_ended_replica(key):
         return ServiceEdit(ChangeKind.UNCHANGED)
     return ServiceEdit(ChangeKind.UPDATED, record.spec, is_restart=True)
 

@@ -75,6 +75,9 @@ def find_completed_slots(
         if (
             number in ended
             and not target.awaits_restart(verdict.service_revision)
+            and not (
+                len(wanted) > 1 and target.is_restart and verdict.service_revision < target.revision
+            )
             and _is_result_final(context, target, verdict)
             and is_wanted
             and not any(_has_run_since(context, item, verdict) for item in held.get(number, ()))
@@ -94,10 +97,25 @@ def find_completed_slots(
         result = result or lost
         is_new = task.slot not in context.snapshot.job_verdicts
         is_new &= not target.awaits_restart(task.service_revision)
+        is_new &= not (len(wanted) > 1 and awaits_resumption(context, target, items[0]))
         if result and is_new and _is_result_final(context, target, result):
             found.new.add(task.slot)
             found.changes.append(StoreVerdict(result, "it has ended, and is not restarted"))
     return found
+
+
+def awaits_resumption(context: PlanningContext, target: ServiceRecord, item: AssignedTask) -> bool:
+    """Return whether one of several replicas had ended when a revision was written that starts it.
+
+    Any revision starts what a user has stopped with Docker. Only that of an unchanged `up` starts
+    what has exited by itself.
+    """
+    attempt = context.latest_attempt(item) if item.task.service_revision < target.revision else None
+    if attempt is None or not (
+        attempt.is_stopped_by_user or (target.is_restart and context.has_reported_final_exit(item))
+    ):
+        return False
+    return context.observed.wall_clock.to_date(attempt.since_unix_s) <= target.created_unix_s
 
 
 def list_slot_results(

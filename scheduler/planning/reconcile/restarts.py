@@ -4,8 +4,8 @@
 serves again. A replica that does not serve needs no turn. The progress is read from the tasks'
 revisions, so a new leader continues it.
 
-A replica that a user has stopped with Docker also starts again with its service's next revision,
-which leaves the other replicas alone.
+A replica that has ended beside running ones also starts again with the next `up`, which leaves the
+others alone.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable
 from dray.model import AttemptState, Health, ServiceKey, ServiceRecord
 from dray.scheduler.planning.reasons import Reason, RestartPending
 from dray.scheduler.planning.reconcile.actions import Action, ActionReason
+from dray.scheduler.planning.reconcile.completed_slots import awaits_resumption
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.dependencies import unmet_dependency_for_restart
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -44,7 +45,7 @@ def plan_restarts(
         item
         for number, (item, *others) in sorted(context.assigned_tasks.get(key, {}).items())
         if target.awaits_restart(item.task.service_revision)
-        or (may_resume and _was_stopped_before(context, item, target))
+        or (may_resume and awaits_resumption(context, target, item))
         if number in wanted and not (others or number in changing or item.task.stop)
         if context.has_current_reports(item.node_id)
         and context.matches_revision(item, target.revision)
@@ -64,16 +65,6 @@ def plan_restarts(
     is_singleton = target.spec.dray.singleton
     stops = stop_or_forget_tasks(context, due, ActionReason.RESTARTED, is_singleton=is_singleton)
     return stops, waits
-
-
-def _was_stopped_before(
-    context: PlanningContext, item: AssignedTask, target: ServiceRecord
-) -> bool:
-    """Return whether a user had stopped a task with Docker when a revision was written."""
-    attempt = context.latest_attempt(item) if item.task.service_revision < target.revision else None
-    if attempt is None or not attempt.is_stopped_by_user:
-        return False
-    return context.observed.wall_clock.to_date(attempt.since_unix_s) <= target.created_unix_s
 
 
 def _find_busy_slots(

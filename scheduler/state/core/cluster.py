@@ -615,10 +615,10 @@ class ClusterState:
             result is not None and result.exit_code for result in map(self._job_verdict, slots)
         )
 
-    def has_stopped_replica(self, key: ServiceKey) -> bool:
-        """Return whether a user has stopped a task of a service with Docker."""
-        reports = map(self._attempt_report, self.task_index.tasks_of_service(key))
-        return any(report and report.is_stopped_by_user for report in reports)
+    def has_ended_replica(self, key: ServiceKey) -> bool:
+        """Return whether a replica of a service that is no job has ended, and is not restarted."""
+        is_job = self.snapshot.services[key].spec.mode.kind in JOB_KINDS
+        return not is_job and any(map(self._has_slot_ended, self.slots_of(key)))
 
     def has_service_ended(self, record: ServiceRecord) -> bool:
         """Return whether a revision is the newest, and all its slots have exited permanently."""

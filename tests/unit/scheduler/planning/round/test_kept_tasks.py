@@ -593,6 +593,23 @@ def test_a_later_revision_starts_only_the_replica_that_docker_has_stopped(
     assert (resumed, cluster.locate()) == ([stopped] if is_started else [], before)
 
 
+@pytest.mark.parametrize("state", [AttemptState.COMPLETED, AttemptState.FAILED])
+@pytest.mark.parametrize("is_up", [True, False])
+def test_only_an_up_starts_a_replica_that_has_exited_beside_another(state, is_up):
+    """A revision for another reason, such as scaling, repeats nothing."""
+    cluster = Cluster("scale: 2")
+    before = cluster.locate()
+    exited = min(before)
+    cluster.exits = {exited: state}
+    cluster.exit_fields = {"since_unix_s": 600.0, "started_unix_s": 1.0}
+    cluster.settle()
+    assert cluster.snapshot.job_verdicts
+    cluster.revise(created_unix_s=700.0, is_restart=is_up)
+    steps = [step for _ in range(24) for step in cluster.round().steps]
+    resumed = [step.action.task_id for step in steps if getattr(step.action, "kept", None)]
+    assert (resumed, cluster.locate()) == ([exited] if is_up else [], before)
+
+
 def test_a_task_that_docker_has_stopped_starts_again_in_its_container():
     """Its policy has not changed, so that is no reason to replace it."""
     cluster = Cluster("restart: always")
