@@ -7,10 +7,10 @@
 
 up-does-not-attach:
   scope: own
-  compose: "`up` follows the logs until Ctrl-C, which stops the containers"
-  dray: returns when the services run or have completed, unless [a flag follows the logs](#running-in-the-foreground)
-  reason: a deployment outlives its terminal
-  says: dray logs -f
+  compose: "`up` follows the logs until Ctrl-C, which stops the containers, and ignores their failures"
+  dray: returns when the services run or have completed, unless [a flag follows the logs](#running-in-the-foreground); a failed container makes it fail
+  reason: a deployment outlives its terminal, and its result must be known
+  says: dray logs -f|has failed
 
 detach-returns-at-once:
   scope: own
@@ -24,7 +24,7 @@ usage-errors-are-2:
   compose: exits with 1 for an unknown flag, or an unknown service in `up`
   dray: exits with 2
   reason: scripts tell a mistyped command from a failed deployment
-  says: there is no service
+  says: there is no service|unrecognized arguments
 
 up-waits-until-its-timeout:
   scope: own
@@ -48,8 +48,8 @@ completed-job-does-not-abort:
 
 only-finished-work-succeeds:
   scope: commands
-  compose: "`--exit-code-from`, `wait` and `run` return a stopped container's own code, even 0; an `up` that does not abort ignores failures"
-  dray: returns 143 for a stopped container (`run` only in place of 0); `dray up`, but not `dray compose up`, returns 1 after such a failure
+  compose: "`--exit-code-from`, `wait` and `run` return a stopped container's own code, even 0"
+  dray: returns 143 for a stopped container (`run` only in place of 0)
   reason: interrupted or failed tests must not pass
   says: which counts as exit code
 

@@ -200,7 +200,7 @@ restart-keeps-the-containers:
     - compose stop db
     - {do: compose restart --no-deps db, order: true}
     - compose exec db ls /anonymous
-    - compose exec db test -e /own
+    - compose exec db ls /own
     - 'echo "networks: {default: {name: $PROJECT-new}}" >>compose.yaml'
     - {do: compose up --wait, differs: {renamed-network-replaces-containers: [containers]}}
     - {do: compose exec app nslookup -type=a db. >/dev/null, differs: {renamed-network-replaces-containers: [exit]}}
@@ -282,7 +282,7 @@ replicas-keep-a-service-running:
 scale-removes-the-last-replicas:
   compose: &single
     services: {web: {<<: *idle}}
-  steps: [compose up --wait, compose scale web=3, compose scale web=1]
+  steps: [compose up --wait, compose scale web=3, {do: compose scale web=1, settle: true}]
 
 scale-to-zero-and-back:
   compose: *single
@@ -300,7 +300,7 @@ scale-runs-hooks:
         post_start: [{command: [sh, -c, "echo start >>/data/log"]}]
         pre_stop: [{command: [sh, -c, "echo stop >>/data/log"]}]
     volumes: {data: }
-  steps: [compose up --wait, compose scale web=2, {do: compose scale web=1, differs: {pre-stop-always-runs: [volumes]}}]
+  steps: [compose up --wait, compose scale web=2, {do: compose scale web=1, settle: true, differs: {pre-stop-always-runs: [volumes]}}]
 
 health-check-is-disabled-or-has-the-environment:
   compose:

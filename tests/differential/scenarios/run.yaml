@@ -240,7 +240,7 @@ run-after-a-completed-dependency:
     volumes: {data: }
   steps:
     - {do: compose run --rm app, differs: {job-container-is-removed: [containers]}}
-    - compose run --rm app
+    - {do: compose run --rm app, differs: {job-container-is-removed: [containers]}}
 
 run-of-a-service-with-labels-and-a-health-check:
   compose:

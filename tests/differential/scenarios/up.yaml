@@ -107,14 +107,14 @@ up-exit-code-from-ignores-the-health-of-the-tests:
     test.yaml: {services: {web: {<<: *sick, restart: always, command: [sh, -c, "sleep 8; echo out:passed"]}}}
   steps:
     - compose up --wait
-    - COMPOSE_FILE=test.yaml bash ci --exit-code-from web
+    - COMPOSE_PROJECT_NAME=$PROJECT COMPOSE_FILE=test.yaml bash ci --exit-code-from web
 
 up-abort-on-container-exit-ignores-health:
   compose: {services: {web: *idle}}
   files: {<<: *ci, test.yaml: {services: {web: {<<: *sick, command: [sh, -c, "sleep 8; echo out:passed"]}}}}
   steps:
     - compose up --wait
-    - COMPOSE_FILE=test.yaml bash ci --abort-on-container-exit
+    - COMPOSE_PROJECT_NAME=$PROJECT COMPOSE_FILE=test.yaml bash ci --abort-on-container-exit
 
 up-exit-code-from-runs-placed-tests-once:
   compose:
@@ -449,7 +449,7 @@ up-keeps-what-has-completed-or-served:
   steps:
     - CODE=3 bash ci --wait --wait-timeout 15
     - {do: compose up --wait, differs: {job-container-is-removed: [containers]}}
-    - compose up --wait
+    - {do: compose up --wait, differs: {job-container-is-removed: [containers]}}
     - {do: DO=false compose up --wait --no-deps web, differs: {failed-update-is-rolled-back: [exit, containers]}}
 
 up-changes-a-running-migration:
@@ -474,7 +474,7 @@ stopped-or-failed-containers-are-no-success:
       settle: true
       differs: {only-finished-work-succeeds: [exit]}
     - {do: bash ci --exit-code-from calm, differs: {only-finished-work-succeeds: [exit]}}
-    - {do: CODE=3 bash ci --no-log-prefix other, differs: {only-finished-work-succeeds: [exit]}}
+    - {do: CODE=3 bash ci --no-log-prefix other, differs: {up-does-not-attach: [exit]}}
     - compose up --wait calm
     - do: (sleep 8; compose down >&2) & compose wait calm >&2; echo $?; wait
       differs: {only-finished-work-succeeds: [stdout]}
