@@ -60,7 +60,7 @@ async def _send_signal(
 ) -> ExitCode:
     from dray.cli.workflows.compose.deployed_comparison import drop_unselected, load_if_different
     from dray.cli.workflows.compose.edited_copies import warn_of_edited_copies
-    from dray.cli.workflows.listings.containers import fetch_containers, warn_if_unknown
+    from dray.cli.workflows.services.containers import fetch_containers, warn_if_unknown
     from dray.cli.workflows.services.main_process import ask_container
     from dray.cli.workflows.services.selection import fetch_services, select_services
     from dray.views import ExecStart, TaskTarget

@@ -215,7 +215,7 @@ async def _drop_replaced(
     """
     from dray.cli.base.connection import open_client
     from dray.cli.views.compose.containers import index_by_slot
-    from dray.cli.workflows.listings.containers import fetch_containers
+    from dray.cli.workflows.services.containers import fetch_containers
 
     async with open_client(context) as client:
         containers = await fetch_containers(client, project)

@@ -13,13 +13,8 @@ from dray.cli.base.targets import parse_services
 from dray.cli.views.compose import resources
 from dray.cli.views.compose.containers import Container
 from dray.cli.views.compose.formats import Row, dump_json, format_rows
-from dray.cli.workflows.listings.containers import (
-    fetch_containers,
-    print_lines,
-    select_active,
-    select_project,
-    warn_if_unknown,
-)
+from dray.cli.workflows.listings.containers import print_lines, select_project
+from dray.cli.workflows.services.containers import fetch_containers, select_active, warn_if_unknown
 from dray.cli.workflows.services.main_process import ask_container
 from dray.cli.workflows.storage.inventory import fetch_inventory, report_skipped_nodes
 from dray.cluster.anonymous_volumes import parse_anonymous_key

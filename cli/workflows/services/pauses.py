@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import parse_services
 from dray.cli.workflows.compose.deployed_comparison import drop_unselected, load_if_different
-from dray.cli.workflows.listings.containers import fetch_containers, select_active, warn_if_unknown
+from dray.cli.workflows.services.containers import fetch_containers, select_active, warn_if_unknown
 from dray.cli.workflows.services.main_process import ask_container
 from dray.cli.workflows.services.selection import fetch_services, select_services
 from dray.clock import SystemClock

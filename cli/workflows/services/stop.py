@@ -133,7 +133,7 @@ def _has_finished(job: Service) -> bool:
 
 async def _kill_containers(client: Client, project: str, specs: Mapping[str, ServiceSpec]) -> None:
     """Send SIGKILL to those containers that their nodes then leave stopped."""
-    from dray.cli.workflows.listings.containers import fetch_containers
+    from dray.cli.workflows.services.containers import fetch_containers
     from dray.cli.workflows.services.main_process import ask_container
     from dray.views import ExecStart, TaskTarget
 
