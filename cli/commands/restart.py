@@ -38,6 +38,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="leave out the services that depend on them with `restart: true`",
     )
+    parser.add_argument(
+        "-y", "--yes", action="store_true", help="do not ask before a container's database is lost"
+    )
     add_stop_flags(parser)
     add_format_flag(parser)
 

@@ -1,4 +1,4 @@
-"""Asks before `stop` deletes a database in a container that does not start again."""
+"""Asks before `stop` or `restart` deletes a database in a container that does not start again."""
 
 from __future__ import annotations
 

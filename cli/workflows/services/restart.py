@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from dray.cli.workflows.services.databases import confirm_deleted_databases
 from dray.errors import DrayError
 from dray.model import ProjectSpec, ServiceSpec
 lazy from dray.deploy.images.previous_images import keep_images
@@ -34,6 +35,7 @@ async def write_restart(
         if (name in names or not names) and service.record.spec.dray.run is None
     ]
     if replaced := [spec for spec in specs if not spec.keeps_containers]:
+        await confirm_deleted_databases(client, args, context, project, replaced)
         write = await _keep_running_images(client, context, project, replaced, write)
     changes: dict[str, ServiceChange] = {}
     skip_dependents = args.no_deps

@@ -38,7 +38,8 @@ class Terminal(io.StringIO):
         ("no leader", "unknown whether this deletes a database in a container"),
     ],
 )
-async def test_a_stop_asks_also_if_its_preview_fails(monkeypatch, keyboard, preview, warning):
+@pytest.mark.parametrize("verb", ["stop", "restart"])
+async def test_a_stop_asks_also_if_its_preview_fails(monkeypatch, keyboard, preview, warning, verb):
     """The user says no; a script is refused, as it is for a known database."""
     scale = Client.scale_services
 
@@ -65,7 +66,7 @@ async def test_a_stop_asks_also_if_its_preview_fails(monkeypatch, keyboard, prev
         node = replace(made.observed.nodes[node_id(1)], layers={task_id(1): layer})
         made.observed = replace(made.observed, nodes={node_id(1): node})
         made.lead_nobody() if preview == "no leader" else made.lead()
-        _, _, err = await run_command(made, "stop", "-d", "shop/web")
+        _, _, err = await run_command(made, verb, "-d", "shop/web")
         assert warning in err
         revision = (await client.get_service("shop", "web")).service.record.revision
         assert revision == 1
