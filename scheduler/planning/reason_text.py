@@ -139,7 +139,8 @@ def _describe_node_reason(reason: reasons.NodeReason) -> str:
         case reasons.HostTieBroken(service, medium, node):
             return (
                 f"cannot reach {service} through {medium}, as that runs on {node}; "
-                "restart both, unless their data or constraints keep them apart"
+                "replace both with `dray up --force-recreate`, unless their data or constraints "
+                "keep them apart"
             )
         case _:
             assert_never(reason)
