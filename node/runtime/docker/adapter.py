@@ -403,8 +403,10 @@ class DockerRuntime:
     async def set_paused(self, container_id: str, *, is_paused: bool) -> None:
         """Freeze a container's processes, or let them continue."""
         try:
-            verb = "pause" if is_paused else "unpause"
-            await self._client.call("POST", f"/containers/{container_id}/{verb}")
+            if is_paused:
+                await self._client.call("POST", f"/containers/{container_id}/pause")
+            else:
+                await self._client.call("POST", f"/containers/{container_id}/unpause")
         except (EngineApiError, EngineFailed) as err:  # also if it is in that state already
             container = await self._inspect_or_list(container_id)
             if container is None or not container.is_alive:

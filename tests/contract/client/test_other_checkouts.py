@@ -182,5 +182,5 @@ async def test_another_repository_cannot_change_the_project_by_mistake(tmp_path,
         await asyncio.to_thread((tmp_path / "wiki/docker/staging.env").touch)
         other_files = ("up", "-d", "--env-file", "staging.env")
         status, _, err = await run_command(made, *other_files)
-        assert (status, "not from compose.yaml with staging.env" in err) == (0, True)
+        assert (status, "not from compose.yaml with staging.env" in err) == (1, True)
         assert (await run_command(made, "down", "-dv", "-p", "docker"))[0] == 0

@@ -91,6 +91,8 @@ COMMANDS = {
     "POST exec/start": execute,
     "POST exec/resize": execute,
     "GET exec/json": execute,
+    "POST container/pause": lambda node, key: node.runtime.set_paused(key, is_paused=True),
+    "POST container/unpause": lambda node, key: node.runtime.set_paused(key, is_paused=False),
     "POST container/stop": lambda node, key: node.compose.stop(key, 1.0),
     "POST container/update": lambda node, key: node.compose.set_restart_policy(key, "no"),
     "POST container/rename": lambda node, key: node.compose.rename(key, "blog"),
