@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cluster.migrations import may_be_working
 from dray.errors import DeployTimedOut, FailedPrecondition, NotFound
+from dray.utils.polling import poll
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -37,9 +38,11 @@ async def write_when_ready[T](
             if not (name := refused.context.get("migration")):
                 raise
             output.warn(f"waiting for {name} to finish before it is replaced")
-            while client.clock.monotonic_s() < deadline_s:
-                await client.clock.sleep(_POLL_INTERVAL_S)
-                if not any(map(may_be_working, (await client.list_tasks(project, [name])).tasks)):
+            left_s = deadline_s - client.clock.monotonic_s()
+            async for waited_s in poll(client.clock, _POLL_INTERVAL_S, left_s):
+                tasks = (await client.list_tasks(project, [name])).tasks
+                # Never at once: the write could be refused again, in a tight loop.
+                if waited_s and not any(map(may_be_working, tasks)):
                     break
             else:
                 raise DeployTimedOut(refused.message, hint=refused.hint) from None

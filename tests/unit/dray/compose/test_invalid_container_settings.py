@@ -193,7 +193,7 @@ def test_start_first_with_a_writable_named_or_anonymous_volume_gets_a_note(mount
         ("fresh", {}, False),
         ("memory", {}, False),
         ("/var/run/docker.sock", {}, False),
-        ("/home/ann/agent.sock", {}, False),
+        ("/srv/agent.sock", {}, False),
         ("/dev/snd", {}, False),
     ],
 )

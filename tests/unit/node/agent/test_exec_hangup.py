@@ -28,5 +28,5 @@ async def test_an_exec_gets_sighup_on_disconnect_only_if_requested(hang_up, endi
     node.runtime.exec.return_value = contextlib.nullcontext(session)
     start = ExecStart(TaskTarget(None, "shop", "web"), ("sh",), tty=True, hang_up=hang_up)
     with pytest.raises(type(ending)) if ending else contextlib.nullcontext():
-        await declare_containers().relays["exec"](node, relay, start)
+        await declare_containers(node).relays["exec"](node, relay, start)
     assert session.send_signal.await_args_list == [call("SIGHUP")] * hang_up

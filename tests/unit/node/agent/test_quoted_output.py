@@ -76,7 +76,8 @@ async def read_logs(rig, *, hides_secrets):
 
     relay = SimpleNamespace(send=send, run_until_closed=lambda serving: serving)
     query = LogQuery("shop", hides_secrets=hides_secrets)
-    await declare_containers().relays["logs"](SimpleNamespace(agent=rig.agent), relay, query)
+    node = SimpleNamespace(agent=rig.agent)
+    await declare_containers(node).relays["logs"](node, relay, query)
     return sent
 
 

@@ -291,7 +291,9 @@ def test_an_update_is_stop_first_for_portless_workers_and_other_exceptions(optio
 @pytest.mark.parametrize(("loss", "stays"), [(VolumeLoss.WAIT, True), (VolumeLoss.ACCEPT, False)])
 def test_a_drain_moves_a_database_in_an_anonymous_volume_only_if_its_loss_is_accepted(loss, stays):
     """It would start empty."""
-    node = {"anonymous_databases": frozenset({(a_slot(), "/data")})}
+    node = dict.fromkeys(
+        ("anonymous_data", "anonymous_databases"), frozenset({(a_slot(), "/data")})
+    )
     service = PlainService(listen_after(0), node=node, dray=ServiceExtensions(volume_loss=loss))
     (home,), nodes = service.homes("web"), dict(service.snapshot.nodes)
     nodes[home] = replace(nodes[home], availability=Availability.DRAIN)
