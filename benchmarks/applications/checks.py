@@ -167,7 +167,7 @@ def _check_data(compose: Outcome, dray: Outcome) -> Iterator[Finding]:
 
 def list_named_markers(output: str) -> set[str]:
     """Return the Compose containers, and each PROJECT/SERVICE, whose marker a command discards."""
-    lines = re.findall(rf"replacing (.*) discards \d.*{MARKER_PATH}", output)
+    lines = re.findall(rf"replacing (.*) leaves behind \d.*{MARKER_PATH}", output)
     names = (name for line in lines for name in line.split(", "))
     return {name.rpartition(".")[0] if "/" in name else name for name in names}
 

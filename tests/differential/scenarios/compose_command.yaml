@@ -148,7 +148,7 @@ compose-obeys-docker-stop-and-start:
 
 compose-scale-applies-the-file:
   compose: {services: {web: *idle}}
-  steps: [compose scale web=2, compose scale --no-deps web=1]
+  steps: [compose scale web=2, compose scale --no-deps web=1, compose scale --dry-run web=1]
 
 compose-pushes-and-removes-images:
   compose: {services: {web: {init: true, command: [sleep, "9999"], build: ., image: "${REGISTRY}/${PROJECT}:${TAG:-1}"}, unnamed: {init: true, command: [sleep, "9999"], build: .}}}

@@ -49,7 +49,7 @@ def test_a_service_spec_round_trips() -> None:
     """Reading and writing are each other's inverse, in all that Docker has words for."""
     found = parse_service_request("web", SPEC, NAMES, KNOWN)
     (warning,) = found.warnings  # it starts first, and has a volume
-    assert "a database needs stop-first" in warning
+    assert "the old task stops first" in warning
     told = service_spec_to_json(found.service, NAMES)
     assert told == SPEC
     assert replace(found.project, services=()) == ProjectSpec("shop")
