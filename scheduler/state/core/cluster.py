@@ -677,7 +677,7 @@ class ClusterState:
 
     def _desired_count(self, key: ServiceKey, tasks: list[Task]) -> int:
         record = self.snapshot.services.get(key)
-        if record is None or record.spec.dray.schedule:
+        if record is None or record.spec.dray.schedule or record.spec.is_stopped:
             return 0
         if record.spec.mode.kind in _REPLICATED_KINDS:
             return record.spec.mode.replicas

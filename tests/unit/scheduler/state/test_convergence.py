@@ -17,6 +17,8 @@ from dray.model import (
     PublishMode,
     RestartCondition,
     RestartPolicy,
+    ServiceMode,
+    ServiceModeKind,
     TaskPorts,
     UpdatePolicy,
 )
@@ -99,6 +101,13 @@ def test_a_stopped_service_converges_once_the_leader_has_forgotten_its_ended_tas
     stopped, ended = [a_service(replicas=0)], AttemptReport(task_id(1), 1, AttemptState.STOPPED)
     assert not view(stopped, [a_task(1, stop=True)], [ended]).is_converged
     assert view(stopped, [], [ended]).is_converged
+
+
+def test_a_stopped_global_service_does_not_converge_before_its_tasks_are_told_to_stop():
+    """Otherwise `dray stop` returns while its containers still write."""
+    stopped = [replace(a_service(), mode=ServiceMode(ServiceModeKind.GLOBAL, 0)).scaled(0)]
+    assert not view(stopped, [a_task(1)], [HEALTHY]).is_converged
+    assert view(stopped, [], []).is_converged
 
 
 def test_a_service_that_keeps_running_converges_once_its_surplus_tasks_are_forgotten():
