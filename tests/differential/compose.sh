@@ -2,7 +2,7 @@
 # The command `compose` of a scenario. PROGRAM is the quoted command line of Compose or dray.
 # With ALL_NOTES, `up` gets that flag, so that dray announces every difference.
 # With IS_SCRIPT, dray's own commands make the changes, but wait and exit as Compose does.
-# `dray compose` then gets only the lists that a script parses, and flags that the others lack.
+# `dray compose` then gets only what prints for the script to parse, and flags that the others lack.
 verb='' is_detached=''
 for word; do
   shift
@@ -20,13 +20,12 @@ for word; do
     up:--wait) is_detached=yes; set -- "$@" --wait --wait-timeout 60 ;;
     up:--no-start) is_detached=yes; set -- "$@" "$word" ;;
     down:--timeout | stop:--timeout | restart:--timeout) set -- "$@" -t ;;
-    exec:-T=true | run:--labels) verb=other; set -- "$@" "$word" ;;
+    exec:-T=true | run:--labels | run:-d) verb=other; set -- "$@" "$word" ;;
     *) set -- "$@" "$word" ;;
   esac
 done
 case ${IS_SCRIPT:+script}:$verb:$is_detached in
-  script:: | script:other:) set -- compose "$@" ;;
-  script:up:) set -- "$@" --attach-dependencies ;;
+  script:: | script:other: | script:up:) set -- compose "$@" ;;
   script:cp: | script:exec: | script:run: | script:wait: | script:watch:) ;;
   script:*)
     eval "$PROGRAM \"\$@\"" >&2 # as Compose prints its progress

@@ -21,10 +21,10 @@ detach-returns-at-once:
 
 usage-errors-are-2:
   scope: own
-  compose: exits with 1 for an unknown flag, or an unknown service in `up`
-  dray: exits with 2
-  reason: scripts tell a mistyped command from a failed deployment
-  says: there is no service|unrecognized arguments
+  compose: exits with 1 for an unknown flag, or an unknown service in `up`; stops or removes an unknown project with 0
+  dray: exits with 2; with 1 for an unknown project that `-p` names
+  reason: scripts tell a mistyped command from a failed deployment, and from success
+  says: there is no (service|project)|unrecognized arguments
 
 up-waits-until-its-timeout:
   scope: own

@@ -39,7 +39,7 @@ compose-up-fails-without-the-program:
   compose: {services: {web: {image: "dray-test/busybox:1", command: [/missing]}}}
   steps:
     - {do: compose up -d, ignore: [containers]}
-    - {do: compose run --rm web, ignore: [containers]}
+    - {do: compose run --rm web, ignore: [containers], differs: {run-start-failure-is-125: [exit]}}
 
 compose-up-follows-the-logs:
   compose: {services: {job: {<<: *box, command: [sh, -c, "echo done; exit 3"]}}}
@@ -62,7 +62,8 @@ compose-commands-spare-orphans-and-profiles:
 
 compose-commands-accept-a-missing-project:
   steps:
-    - cd /; for verb in stop restart kill "rm -f" logs "ps -q" "images -q" top "volumes -q" down "down -v"; do compose -p $PROJECT $verb 2>/dev/null; echo $verb $?; done
+    - do: cd /; for verb in stop restart kill "rm -f" logs "ps -q" "images -q" top "volumes -q" down "down -v"; do compose -p $PROJECT $verb; echo $verb $?; done
+      differs: {usage-errors-are-2: [stdout]}
 
 compose-ps-has-the-columns-and-keys:
   compose: *two
@@ -124,9 +125,10 @@ compose-create-leaves-a-global-service-for-its-start:
   steps:
     - {do: compose create, differs: {create-makes-no-container: [containers]}}
     - {do: compose start, differs: {create-makes-no-container: [containers]}}
-    - compose stop
-    - compose ps -a --format '{{.Name}} {{.State}}'
-    - compose start
+    # A global service's replica has the number of its node, which varies.
+    - {do: compose stop, ignore: [containers]}
+    - compose ps -a --format '{{.State}}'
+    - {do: "compose start >&2; compose ps -a --format '{{.State}}'", ignore: [containers]}
 
 compose-obeys-docker-stop-and-start:
   compose:
@@ -242,7 +244,7 @@ compose-down-keeps-a-volume-from-before:
   compose: {services: {db: {<<: *idle, volumes: ["data:/data"], deploy: {placement: {constraints: [node.hostname == host1]}}}}, volumes: {data: {}}}
   steps:
     - docker run --rm -v ${PROJECT}_data:/data dray-test/busybox:1 touch /data/old; compose up -d
-    - {do: compose down -v, differs: {adopted-volumes-survive-down: [exit]}}
+    - {do: "compose down -v; ! docker volume inspect ${PROJECT}_data >/dev/null", differs: {adopted-volumes-survive-down: [exit]}}
     - docker volume rm -f ${PROJECT}_data >&2
 
 compose-follows-a-rebuild-outside-the-file:

@@ -104,7 +104,7 @@ up-exit-code-from-ignores-the-health-of-the-tests:
   compose: {services: {web: *idle}}
   files:
     <<: *ci
-    test.yaml: {services: {web: {<<: *sick, restart: always, command: [sh, -c, "sleep 8; echo out:passed"]}}}
+    test.yaml: {services: {web: {<<: *sick, restart: on-failure, command: [sh, -c, "sleep 8; echo out:passed"]}}}
   steps:
     - compose up --wait
     - COMPOSE_PROJECT_NAME=$PROJECT COMPOSE_FILE=test.yaml bash ci --exit-code-from web
