@@ -24,7 +24,7 @@ usage-errors-are-2:
   compose: exits with 1 for an unknown flag, or an unknown service in `up`; stops or removes an unknown project with 0
   dray: exits with 2; with 1 for an unknown project that `-p` names
   reason: scripts tell a mistyped command from a failed deployment, and from success
-  says: there is no (service|project)|unrecognized arguments
+  says: there is no (service|project)
 
 up-waits-until-its-timeout:
   scope: own

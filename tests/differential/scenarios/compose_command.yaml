@@ -16,7 +16,7 @@ compose-up-returns-with-started-containers:
     - compose exec --interactive=false -T=true web sh -c 'echo kept >/file'; compose restart --timeout 1 web; compose exec web cat /file
     - {do: compose up --detach=true, settle: true}
     - compose logs --tail all seed
-    - {do: compose --compatibility config -q; compose up --nope, differs: {usage-errors-are-2: [exit]}}
+    - compose --compatibility config -q; compose up --nope
 
 compose-up-fails-with-an-unhealthy-dependency:
   compose:
