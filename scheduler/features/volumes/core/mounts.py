@@ -93,7 +93,7 @@ def _find_stopped_owner(snapshot: Snapshot, volume: StoredVolume) -> set[str]:
     """Return an anonymous volume's service if it is stopped; a running one shows in `users`."""
     key = parse_anonymous_key(volume.key)
     record = snapshot.services.get(ServiceKey(volume.project, key.service)) if key else None
-    return {_describe_service(record)} if record and record.spec.mode.is_off else set()
+    return {_describe_service(record)} if record and record.spec.is_stopped else set()
 
 
 def _describe_service(record: ServiceRecord) -> str:

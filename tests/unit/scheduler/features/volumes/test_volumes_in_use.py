@@ -53,6 +53,14 @@ def test_the_scheduler_names_the_services_that_mount_a_volume(volume, services):
     assert annotate(volume)[0].mounted_by == services
 
 
+def test_a_stopped_global_service_is_named_for_its_anonymous_volume():
+    """It has no replica count that says so, and a prune would present the volume as unused."""
+    project = load_project("services: {db: {image: db, volumes: [/cache], deploy: {mode: global}}}")
+    stopped = replace(project, services=(project.services[0].scaled(0),))
+    snapshot = Cluster().draft("root", stopped).snapshot_after
+    assert with_mounting_services(snapshot, [ANONYMOUS])[0].mounted_by == ("shop/db (stopped)",)
+
+
 def test_the_list_shows_services_that_have_no_container():
     """In JSON, `used_by` still has only containers."""
     view = VolumesView([NodeVolume("host1", *annotate(DATA))], 0.0)
