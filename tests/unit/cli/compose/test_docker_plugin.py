@@ -120,6 +120,17 @@ def test_a_units_stop_command_spares_the_project_while_the_host_shuts_down(
     assert (done.returncode, "skipped" in done.stderr) == (status, not status)
 
 
+@pytest.mark.parametrize(("verb", "name"), [("up", "shop"), ("create", "shop"), ("ps", "")])
+def test_a_deployment_names_the_imported_project(installed, monkeypatch, verb, name):
+    """A restore script with a file of its own is then not refused for lack of a terminal."""
+    monkeypatch.setenv("COMPOSE_PROJECT_NAME", "")
+    monkeypatch.setattr("sys.argv", [])
+    monkeypatch.setattr("dray.machine.systemd_state.has_just_booted", lambda: False)
+    monkeypatch.setattr("dray.cli.__main__.main", lambda: os.environ["COMPOSE_PROJECT_NAME"])
+    [project] = installed.list_projects()
+    assert plugin._run_dray(project, ["-f", "restore.yaml", verb], {"DRAY_CONTEXT": "a"}) == name
+
+
 def test_a_unit_without_a_home_directory_finds_its_users_logins(monkeypatch):
     """Docker's own `--config` counts too."""
     monkeypatch.delenv("HOME", raising=False)
