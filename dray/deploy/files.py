@@ -50,14 +50,14 @@ class FileSelection:
 def build_load_request(
     selection: FileSelection,
     environment: Mapping[str, str],
-    folder: str,
+    working_directory: str,
     files: FileSystem,
     resolver: SecretResolver | None = None,
 ) -> LoadRequest:
     """Build the Compose loader's request from the flags and the environment.
 
     Args:
-        folder: The working directory, absolute.
+        working_directory: An absolute path.
         files: Where `.env` and the usual names are looked for.
         resolver: Decrypts env files.
 
@@ -65,30 +65,35 @@ def build_load_request(
         UsageError: No file is named and none is found, or an env file is malformed.
     """
     directory = selection.project_directory and _make_absolute_path(
-        folder, selection.project_directory
+        working_directory, selection.project_directory
     )
-    env_files = _choose_env_files(selection, environment, folder)
+    env_files = _choose_env_files(selection, environment, working_directory)
     paths: list[str] = list(selection.files or ())
     applied_variables = PROCESS_VARIABLES.intersection(environment)
     warnings: list[Problem] = []
     if not paths:
-        base = directory or folder
+        base = directory or working_directory
         read = (os.path.join(base, ".env"),) if env_files is None else env_files
         environment = _with_env_files(read, environment, files, resolver)
         paths = _parse_compose_file_variable(environment)
     is_relative = not os.path.isabs(selection.project_directory or next(iter(paths), ""))
-    paths = paths or _find_default_files_upwards(directory or folder, files.exists, warnings)
+    paths = paths or _find_default_files_upwards(
+        directory or working_directory, files.exists, warnings
+    )
     if not paths:
         raise UsageError(
-            f"there is no {DEFAULT_FILE_NAMES[0]} in {directory or folder} or above it",
+            f"there is no {DEFAULT_FILE_NAMES[0]} in {directory or working_directory} or above it",
             hint="name a Compose file with -f",
             context={"missing": "file"},
         )
-    paths = [_make_absolute_path(folder, STANDARD_INPUT if path == "-" else path) for path in paths]
+    paths = [
+        _make_absolute_path(working_directory, STANDARD_INPUT if path == "-" else path)
+        for path in paths
+    ]
     if paths[0].startswith(PIPE_PATH_PREFIXES):
         first = next((path for path in paths if path != STANDARD_INPUT), STANDARD_INPUT)
         is_piped = first.startswith(PIPE_PATH_PREFIXES)
-        directory = directory or (folder if is_piped else os.path.dirname(first))
+        directory = directory or (working_directory if is_piped else os.path.dirname(first))
     profiles = selection.profiles or [
         name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")
     ]
@@ -104,7 +109,9 @@ def build_load_request(
         allow_ignored=selection.allow_ignored,
         applied_variables=applied_variables,
         warnings=tuple(warnings),
-        directory_link=_find_directory_link(base, folder, entered) if is_relative else "",
+        directory_link=_find_directory_link(base, working_directory, entered)
+        if is_relative
+        else "",
     )
 
 

@@ -1,7 +1,7 @@
 """Notices a `docker pull` on the node where a deployment runs.
 
 That node's tag counts as it does under Compose, if its registry confirms the image, so that the
-other nodes can get it too. Otherwise the user is only told.
+other nodes can get it too. Otherwise the deployment only warns.
 """
 
 from __future__ import annotations
