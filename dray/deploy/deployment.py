@@ -22,6 +22,7 @@ from dray.compose.stored_secrets import lacks_values, list_other_refusals, use_s
 from dray.compose.variables import is_enabled
 from dray.deploy.container_notes import list_container_notices
 from dray.deploy.files import FileSelection, build_load_request
+from dray.deploy.git_commit import read_commit
 from dray.deploy.images.build_graph import link_builds, order_builds_by_dependency, read_dockerfile
 from dray.deploy.images.image_pins import fetch_stored_services, fetch_tag_pins, pin_images
 from dray.deploy.images.node_tags import follow_docker_pulls
@@ -145,6 +146,9 @@ class Deployment:
         self.loaded = loaded = dataclasses.replace(loaded, builds=self._declared_builds)
         self.directory = request.project_directory or os.path.dirname(request.files[0])
         self._source = build_source(request, files)
+        if self._source.directory:  # it is in a checkout
+            commit = read_commit(self.directory, environment)
+            self._source = dataclasses.replace(self._source, commit=commit)
         self._selected_services = frozenset(
             service.name for service in _select_services(options, loaded).project.services
         )

@@ -96,6 +96,7 @@ from .project import ConfigSpec as ConfigSpec
 from .project import IpamPool as IpamPool
 from .project import LocalDirectory as LocalDirectory
 from .project import NetworkSpec as NetworkSpec
+from .project import GitCommit as GitCommit
 from .project import ProjectSource as ProjectSource
 from .project import ProjectSpec as ProjectSpec
 from .project import SecretSpec as SecretSpec

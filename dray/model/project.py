@@ -231,6 +231,22 @@ class SecretSpec:
 
 
 @dataclass(frozen=True, slots=True)
+class GitCommit:
+    """The git commit that a project's files come from.
+
+    Attributes:
+        id: The commit's full id: 40 or 64 lower-case hexadecimal digits.
+        subject: The first line of the commit's message. The cluster cuts it to 200 bytes, and
+            replaces characters that are not printable.
+        has_changes: Whether the checkout had changed or untracked files; None: unknown.
+    """
+
+    id: str
+    subject: str = ""
+    has_changes: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ProjectSource:
     """The files that a project was deployed from, named alike in every checkout.
 
@@ -248,6 +264,7 @@ class ProjectSource:
             first. Empty: unknown.
         has_compose_names: Only for nodes of 904913595, which give Compose's names to no other
             project. Once stored, it stays.
+        commit: The commit that the files come from; None: unknown, or they are not in git.
     """
 
     files: tuple[str, ...] = ()
@@ -257,6 +274,7 @@ class ProjectSource:
     notice_digests: bytes = b""
     git_remotes: tuple[str, ...] = ()
     has_compose_names: bool = False
+    commit: GitCommit | None = None
 
 
 @dataclass(frozen=True, slots=True)

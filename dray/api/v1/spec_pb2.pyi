@@ -3704,8 +3704,44 @@ class SecretSpec(_message.Message):
 Global___SecretSpec: _TypeAlias = SecretSpec  # noqa: Y015
 
 @_typing.final
+class GitCommit(_message.Message):
+    """The git commit that a project's files come from."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    HAS_CHANGES_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    """The commit's full id: 40 or 64 lower-case hexadecimal digits."""
+    subject: _builtins.str
+    """The first line of the commit's message. The cluster cuts it to 200 bytes, and replaces
+    characters that are not printable.
+    """
+    has_changes: _builtins.bool
+    """Whether the checkout had changed or untracked files. Absent: unknown."""
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        has_changes: _builtins.bool | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_changes", b"_has_changes", "has_changes", b"has_changes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_changes", b"_has_changes", "has_changes", b"has_changes", "id", b"id", "subject", b"subject"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__has_changes: _TypeAlias = _typing.Literal["has_changes"]  # noqa: Y015
+    _WhichOneofArgType__has_changes: _TypeAlias = _typing.Literal["_has_changes", b"_has_changes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__has_changes) -> _WhichOneofReturnType__has_changes | None: ...
+
+Global___GitCommit: _TypeAlias = GitCommit  # noqa: Y015
+
+@_typing.final
 class ProjectSource(_message.Message):
-    """The files that a project was deployed from, named alike in every checkout. At most 2 KiB."""
+    """The files that a project was deployed from, named alike in every checkout. At most 2 KiB, not
+    counting the commit.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3716,6 +3752,7 @@ class ProjectSource(_message.Message):
     NOTICE_DIGESTS_FIELD_NUMBER: _builtins.int
     GIT_REMOTES_FIELD_NUMBER: _builtins.int
     HAS_COMPOSE_NAMES_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
     directory: _builtins.str
     """The project directory relative to the root of its git repository, "." for the root itself.
     Empty: unknown.
@@ -3746,6 +3783,10 @@ class ProjectSource(_message.Message):
         unknown.
         """
 
+    @_builtins.property
+    def commit(self) -> Global___GitCommit:
+        """The commit that the files come from. Absent: unknown, or they are not in git."""
+
     def __init__(
         self,
         *,
@@ -3756,10 +3797,11 @@ class ProjectSource(_message.Message):
         notice_digests: _builtins.bytes = ...,
         git_remotes: _abc.Iterable[_builtins.str] | None = ...,
         has_compose_names: _builtins.bool = ...,
+        commit: Global___GitCommit | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory", b"directory", "env_files", b"env_files", "files", b"files", "git_remotes", b"git_remotes", "git_url", b"git_url", "has_compose_names", b"has_compose_names", "notice_digests", b"notice_digests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "directory", b"directory", "env_files", b"env_files", "files", b"files", "git_remotes", b"git_remotes", "git_url", b"git_url", "has_compose_names", b"has_compose_names", "notice_digests", b"notice_digests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

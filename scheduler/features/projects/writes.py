@@ -10,9 +10,10 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from dray.access.identity import parse_user_name
-from dray.api.v1 import cluster_pb2
-from dray.convert import from_proto, refuse_unknown_fields
+from dray.api.v1 import cluster_pb2, spec_pb2
+from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.convert.wire import SOURCE_BYTES_MAX
+from dray.deploy.git_commit import build_commit
 from dray.errors import DrayError, InvalidRequest, NotLeader, RevisionConflict
 from dray.model import (
     ConfigSpec,
@@ -556,12 +557,17 @@ def _with_data_snapshot(draft: DraftMaker, snapshot_id: str) -> DraftMaker:
 def _parse_source(request: cluster_pb2.ApplyProjectRequest) -> ProjectSource | None:
     if not request.HasField("source"):
         return None
-    if (size_bytes := request.source.ByteSize()) > SOURCE_BYTES_MAX:
+    source = from_proto(request.source, ProjectSource, name="source")
+    files = to_proto(dataclasses.replace(source, commit=None), spec_pb2.ProjectSource)
+    if (size_bytes := files.ByteSize()) > SOURCE_BYTES_MAX:
         raise InvalidRequest(
             f"source has {size_bytes} bytes; the limit is {SOURCE_BYTES_MAX}",
             context={"field": "source"},
         )
-    return from_proto(request.source, ProjectSource, name="source")
+    if sent := source.commit:
+        commit = build_commit(sent.id, sent.subject, has_changes=sent.has_changes)
+        return dataclasses.replace(source, commit=commit)
+    return source
 
 
 def _parse_relabeled(request: cluster_pb2.ApplyProjectRequest) -> ProjectSpec:

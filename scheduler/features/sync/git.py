@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from dray.addresses import is_ip
+from dray.deploy.git_commit import LOG_OPTIONS
 from dray.errors import DrayError, FailedPrecondition, NotFound, ResourceExhausted, Unavailable
 from dray.machine.core.capabilities import CAPABILITIES, Use, list_programs
 from dray.machine.os_release import describe_remedy
@@ -154,11 +155,12 @@ class Repository:
     def fetch_files(self, head: str) -> CommitFiles:
         """Fetch the branch without history; its commit may be newer than `head` by now."""
         self._fetch(head, depth=1)
-        commit = self._run("rev-parse", "--verify", f"{_FETCHED_REF}^{{commit}}").decode().strip()
+        log = self._run("log", *LOG_OPTIONS, f"{_FETCHED_REF}^{{commit}}", "--")
+        commit, _, subject = log.decode(errors="replace").partition(" ")
         entries, omitted = select_files(self._run("ls-tree", "-rlz", commit), self._spec)
         blob_ids = "".join(f"{entry.blob_id}\n" for entry in entries).encode()
         files, unusable = split_blobs(entries, self._run("cat-file", "--batch", stdin=blob_ids))
-        return CommitFiles(commit, files, omitted | unusable)
+        return CommitFiles(commit, files, omitted | unusable, subject)
 
     def is_fast_forward(self, old: str, new: str) -> bool:
         """Return whether `old` is known to be a recent ancestor of `new`."""

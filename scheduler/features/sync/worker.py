@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from dray.deploy.git_commit import build_commit
 from dray.errors import DrayError
 from dray.scheduler.features.sync.core.drift import record_rollback
 from dray.scheduler.features.sync.core.release import (
@@ -168,6 +169,8 @@ class SyncWorker:
             ):
                 check = partial(Repository.is_fast_forward, old=old.commit, new=new.commit)
                 release = replace(release, is_fast_forward=await self._call_git(sync, check))
+        # Not in the digest, so that a commit which changes none of the files deploys nothing.
+        source = replace(source, commit=build_commit(tree.commit, tree.subject, has_changes=False))
         await api.apply_commit(release, credentials, replace(loaded, source=source))
         self._environment.log.info(
             "sync applied", project=sync.project, user=sync.user, commit=new.commit

@@ -14,7 +14,7 @@ import dray
 from dray.access.authority import CertificateAuthority
 from dray.cli.app import main
 from dray.errors import FailedPrecondition, InvalidRequest, ResourceExhausted, UsageError
-from dray.model import ProjectSource, ProjectSpec
+from dray.model import GitCommit, ProjectSource, ProjectSpec
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict
@@ -113,6 +113,10 @@ async def test_up_raises_for_a_wrong_sops_key_unknown_service_no_capacity_or_tim
             await client.up("compose.yaml", "large.yaml", dry_run=True)
         with pytest.raises(InvalidRequest, match="the limit is 2048"):
             await client.apply_project(ProjectSpec("shop"), source=ProjectSource(("x" * 2048,)))
+        with pytest.raises(InvalidRequest, match="id of a git commit"):
+            await client.apply_project(
+                ProjectSpec("shop"), source=ProjectSource(commit=GitCommit("main"))
+            )
         assert not (await client.list_projects()).projects
         with pytest.raises(dray.DeployTimedOut, match="dray explain shop/web"):
             await client.up(timeout_s=0.05)

@@ -42,6 +42,8 @@ async def test_polling_deploys_a_commit_while_another_remote_hangs(remote, hangi
         record, project = rig.snapshot.services[WEB], rig.snapshot.projects["shop"]
         assert (record.revision, record.git_commit, record.by) == (2, commit, "root")
         assert project.source.git_url == str(remote.directory)
+        assert (project.source.commit.id, project.source.commit.has_changes) == (commit, False)
+        assert project.source.commit.subject
         sync = await rig.push({"README": "text"})
         assert (sync.state, sync.commit != commit) == (SyncState.SYNCED, True)
         assert rig.snapshot.projects["shop"] is project

@@ -34,6 +34,7 @@ class CommitFiles:
     commit: str
     files: tuple[ProjectFile, ...]
     omitted: Mapping[str, str]
+    subject: str = ""
 
 
 def find_project_directory(spec: SyncSpec) -> str:
