@@ -74,6 +74,15 @@ def list_changed_files(
     ]
 
 
+def has_same_content(one: ServiceRecord, other: ServiceRecord) -> bool:
+    """Return whether two revisions differ at most by scaling, restarts and values of secrets."""
+    spec, task = one.spec.scaled(other.spec.scale), other.spec.task
+    if spec.has_pin_of(other.spec):
+        spec = replace(spec, image_pin=other.spec.image_pin)
+    is_same_spec = replace(spec, task=replace(spec.task, force=task.force)) == other.spec
+    return is_same_spec and not list_changed_files(one.files, other.files)
+
+
 def may_have_served_traffic(record: ServiceRecord, kept: Sequence[ServiceRecord]) -> bool:
     """Return whether a revision served, or may have.
 

@@ -161,6 +161,8 @@ class ApplyProjectResponse:
             warning.
         unplaced: With `dry_run`: slots that fit on no node.
         is_repeated: The same `request_id` had been carried out before: this is its result.
+        release: The number of the project's newest release afterwards; a write that makes none
+            leaves it.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -169,3 +171,4 @@ class ApplyProjectResponse:
     actions: tuple[PlannedAction, ...] = ()
     unplaced: tuple[PendingExplanation, ...] = ()
     is_repeated: bool = False
+    release: int = 0

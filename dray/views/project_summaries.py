@@ -38,6 +38,7 @@ class Project:
         ports: The ports that the project's services publish, at most 51: lists show 50, and that
             there are more.
         source: The files that it was last deployed from; None: unknown.
+        release: The number of the project's newest release.
     """
 
     name: str
@@ -49,6 +50,7 @@ class Project:
     is_removing: bool = False
     ports: tuple[PublishedPort, ...] = ()
     source: ProjectSource | None = None
+    release: int = 0
 
 
 @dataclass(frozen=True, slots=True)

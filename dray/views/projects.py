@@ -239,12 +239,15 @@ class RevertServiceResponse:
         service: The service's change: its `revision` is a new number.
         actions: With `dry_run`: what the leader would do.
         is_repeated: The same `request_id` had been carried out before.
+        release: The number of the project's newest release afterwards; a write that makes none
+            leaves it.
     """
 
     header: ResponseHeader = NO_HEADER
     service: ServiceChange | None = None
     actions: tuple[PlannedAction, ...] = ()
     is_repeated: bool = False
+    release: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,6 +261,8 @@ class RevertProjectResponse:
         actions: With `dry_run`: what the leader would do.
         is_repeated: The same `request_id` had been carried out before.
         kept_secrets: Keys of the project's secrets, which keep their current values.
+        release: The number of the project's newest release afterwards; a write that makes none
+            leaves it.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -266,6 +271,7 @@ class RevertProjectResponse:
     actions: tuple[PlannedAction, ...] = ()
     is_repeated: bool = False
     kept_secrets: tuple[str, ...] = ()
+    release: int = 0
 
 
 @dataclass(frozen=True, slots=True)

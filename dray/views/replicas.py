@@ -185,6 +185,8 @@ class RevertProjectDataResponse:
             they are.
         kept_volumes: The volumes in which replaced data is kept, as PROJECT/KEY.
         is_finished: The volumes have the snapshot's data.
+        release: The number of the project's newest release afterwards; a write that makes none
+            leaves it.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -197,3 +199,4 @@ class RevertProjectDataResponse:
     unchanged_volumes: tuple[str, ...] = ()
     kept_volumes: tuple[str, ...] = ()
     is_finished: bool = False
+    release: int = 0

@@ -1388,10 +1388,13 @@ class ApplyProjectResponse(_message.Message):
     ACTIONS_FIELD_NUMBER: _builtins.int
     UNPLACED_FIELD_NUMBER: _builtins.int
     IS_REPEATED_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The project's revision afterwards."""
     is_repeated: _builtins.bool
     """The same `request_id` had been carried out before: this is its result."""
+    release: _builtins.int
+    """The number of the project's newest release afterwards; a write that makes none leaves it."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -1417,10 +1420,11 @@ class ApplyProjectResponse(_message.Message):
         actions: _abc.Iterable[Global___PlannedAction] | None = ...,
         unplaced: _abc.Iterable[Global___PendingExplanation] | None = ...,
         is_repeated: _builtins.bool = ...,
+        release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "revision", b"revision", "services", b"services", "unplaced", b"unplaced"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "release", b"release", "revision", b"revision", "services", b"services", "unplaced", b"unplaced"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2079,6 +2083,7 @@ class Project(_message.Message):
     IS_REMOVING_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The project's name."""
     revision: _builtins.int
@@ -2091,6 +2096,8 @@ class Project(_message.Message):
     """Number of services."""
     is_removing: _builtins.bool
     """The project is being removed; it goes when its last task has ended."""
+    release: _builtins.int
+    """The number of the project's newest release."""
     @_builtins.property
     def slots(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlotStateCount]:
         """Number of slots in each state that occurs."""
@@ -2117,10 +2124,11 @@ class Project(_message.Message):
         is_removing: _builtins.bool = ...,
         ports: _abc.Iterable[_spec_pb2.PublishedPort] | None = ...,
         source: _spec_pb2.ProjectSource | None = ...,
+        release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "name", b"name", "ports", b"ports", "revision", b"revision", "services", b"services", "slots", b"slots", "source", b"source", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "name", b"name", "ports", b"ports", "release", b"release", "revision", b"revision", "services", b"services", "slots", b"slots", "source", b"source", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4473,8 +4481,11 @@ class RevertServiceResponse(_message.Message):
     SERVICE_FIELD_NUMBER: _builtins.int
     ACTIONS_FIELD_NUMBER: _builtins.int
     IS_REPEATED_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     is_repeated: _builtins.bool
     """The same `request_id` had been carried out before."""
+    release: _builtins.int
+    """The number of the project's newest release afterwards; a write that makes none leaves it."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -4494,10 +4505,11 @@ class RevertServiceResponse(_message.Message):
         service: Global___ServiceChange | None = ...,
         actions: _abc.Iterable[Global___PlannedAction] | None = ...,
         is_repeated: _builtins.bool = ...,
+        release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "release", b"release", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4549,10 +4561,13 @@ class RevertProjectResponse(_message.Message):
     ACTIONS_FIELD_NUMBER: _builtins.int
     IS_REPEATED_FIELD_NUMBER: _builtins.int
     KEPT_SECRETS_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The project's revision afterwards."""
     is_repeated: _builtins.bool
     """The same `request_id` had been carried out before."""
+    release: _builtins.int
+    """The number of the project's newest release afterwards; a write that makes none leaves it."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -4578,10 +4593,11 @@ class RevertProjectResponse(_message.Message):
         actions: _abc.Iterable[Global___PlannedAction] | None = ...,
         is_repeated: _builtins.bool = ...,
         kept_secrets: _abc.Iterable[_builtins.str] | None = ...,
+        release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "kept_secrets", b"kept_secrets", "revision", b"revision", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "kept_secrets", b"kept_secrets", "release", b"release", "revision", b"revision", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -13146,6 +13162,7 @@ class RevertProjectDataResponse(_message.Message):
     UNCHANGED_VOLUMES_FIELD_NUMBER: _builtins.int
     KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
     IS_FINISHED_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The project's revision afterwards."""
     snapshot_id: _builtins.str
@@ -13154,6 +13171,8 @@ class RevertProjectDataResponse(_message.Message):
     """The snapshot's age."""
     is_finished: _builtins.bool
     """The volumes have the snapshot's data."""
+    release: _builtins.int
+    """The number of the project's newest release afterwards; a write that makes none leaves it."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -13191,10 +13210,11 @@ class RevertProjectDataResponse(_message.Message):
         unchanged_volumes: _abc.Iterable[_builtins.str] | None = ...,
         kept_volumes: _abc.Iterable[_builtins.str] | None = ...,
         is_finished: _builtins.bool = ...,
+        release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "header", b"header", "is_finished", b"is_finished", "kept_secrets", b"kept_secrets", "kept_volumes", b"kept_volumes", "revision", b"revision", "services", b"services", "snapshot_id", b"snapshot_id", "unchanged_volumes", b"unchanged_volumes", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "header", b"header", "is_finished", b"is_finished", "kept_secrets", b"kept_secrets", "kept_volumes", b"kept_volumes", "release", b"release", "revision", b"revision", "services", b"services", "snapshot_id", b"snapshot_id", "unchanged_volumes", b"unchanged_volumes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

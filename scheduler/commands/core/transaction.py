@@ -17,7 +17,7 @@ from functools import cached_property
 from itertools import chain, islice
 from typing import Any, Final
 
-from dray.cluster.revisions import last_working_revision
+from dray.cluster.revisions import has_same_content, last_working_revision
 from dray.convert.wire import SERVICE_SPEC_BYTES_MAX, service_too_large_error
 from dray.errors import InvalidRequest, ResourceExhausted
 from dray.model import (
@@ -62,6 +62,7 @@ from dray.scheduler.store.core.keys import (
     vip_key,
 )
 from dray.scheduler.store.core.records import ProjectRecord, RevisionCounter
+from dray.scheduler.store.core.releases import get_release_number
 from dray.scheduler.store.core.revisions import build_store_key, index_contents
 from dray.scheduler.store.core.shared_environments import (
     SHARED_ENVIRONMENT_BYTES_MIN,
@@ -155,7 +156,11 @@ def project_draft(
     write = _ProjectWrite(snapshot, record.spec.name, call, has_new_claims=has_new_claims)
     write.amend_revisions(record, rotated)
     changes = tuple(write.add_edit(name, edits[name]) for name in sorted(edits))
-    return write.build_draft(record, changes, reply_of)
+    draft = write.build_draft(record, changes, reply_of)
+    if not hasattr(draft.reply, "release"):
+        return draft
+    number = get_release_number(draft.snapshot_after, record.spec.name)
+    return dataclasses.replace(draft, reply=dataclasses.replace(draft.reply, release=number))
 
 
 class _ProjectWrite:
@@ -399,7 +404,15 @@ class _ProjectWrite:
             updated_unix_s=now_unix_s,
             request_id=self._write_context.request_id,
             by=self._write_context.user,
+            release=get_release_number(self._snapshot, self._project) + self._is_release(record),
         )
+
+    def _is_release(self, record: ProjectRecord) -> bool:
+        if self._stored_project is None or record.spec != self._stored_project.spec:
+            return not record.is_removing
+        pairs = ((self._snapshot.services.get(k), new) for k, new in self._changed_services.items())
+        is_same = all(old and new and has_same_content(old, new) for old, new in pairs)
+        return not (is_same or record.is_removing)
 
     def _build_extra_puts(self, after: Snapshot) -> tuple[Put, ...]:
         extra_put = self._write_context.extra_put

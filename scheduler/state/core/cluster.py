@@ -78,6 +78,7 @@ from dray.scheduler.state.core.warnings import (
 )
 from dray.scheduler.store.core.keys import node_key, project_key, service_key
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
+from dray.scheduler.store.core.releases import get_release_number
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
     ConditionCount,
@@ -763,6 +764,7 @@ class ClusterState:
             record.is_removing,
             tuple(itertools.islice(ports, SUMMARY_PORTS_MAX)),
             record.source,
+            get_release_number(self.snapshot, name),
         )
 
     def service_keys(self, project: str = "") -> list[ServiceKey]:

@@ -194,6 +194,7 @@ class ProjectRecord:
         source: The files that it was last deployed from; None: unknown.
         borrowed: The names that it uses and other projects own, sorted.
         kept_volume_owners: The services whose anonymous volumes stay despite `remove_volumes`.
+        release: The number of its newest release; 0: a scheduler without releases wrote this.
     """
 
     spec: ProjectSpec
@@ -210,6 +211,7 @@ class ProjectRecord:
     source: ProjectSource | None = None
     borrowed: tuple[BorrowedName, ...] = ()
     kept_volume_owners: tuple[str, ...] = ()
+    release: int = 0
 
 
 @dataclass(frozen=True, slots=True)

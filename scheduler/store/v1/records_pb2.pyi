@@ -203,6 +203,7 @@ class ProjectRecord(_message.Message):
     SOURCE_FIELD_NUMBER: _builtins.int
     BORROWED_FIELD_NUMBER: _builtins.int
     KEPT_VOLUME_OWNERS_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     created_unix_s: _builtins.float
     """When it was first applied."""
     updated_unix_s: _builtins.float
@@ -215,6 +216,8 @@ class ProjectRecord(_message.Message):
     """The call that wrote it last. Absent: no call did."""
     by: _builtins.str
     """The user who made that call; empty: it is not known."""
+    release: _builtins.int
+    """The number of its newest release. 0: a scheduler without releases wrote the record last."""
     @_builtins.property
     def spec(self) -> _spec_pb2.ProjectSpec:
         """What was asked, with `services` empty and without the bytes of configs and secrets."""
@@ -266,10 +269,11 @@ class ProjectRecord(_message.Message):
         source: _spec_pb2.ProjectSource | None = ...,
         borrowed: _abc.Iterable[Global___BorrowedName] | None = ...,
         kept_volume_owners: _abc.Iterable[_builtins.str] | None = ...,
+        release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "borrowed", b"borrowed", "by", b"by", "contents", b"contents", "counters", b"counters", "created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "kept_volume_owners", b"kept_volume_owners", "promotions", b"promotions", "remove_volumes", b"remove_volumes", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "borrowed", b"borrowed", "by", b"by", "contents", b"contents", "counters", b"counters", "created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "kept_volume_owners", b"kept_volume_owners", "promotions", b"promotions", "release", b"release", "remove_volumes", b"remove_volumes", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
     _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015

@@ -149,6 +149,7 @@ def draft_data_revert(
     reply = RevertProjectDataResponse(
         services=draft.reply.services,
         kept_secrets=draft.reply.kept_secrets,
+        release=draft.reply.release,
         snapshot_id=chosen.snapshot_id,
         age_s=chosen.age_s,
         volumes=names,
