@@ -55,6 +55,7 @@ def load(
         compose_variables=select_compose_variables(canonical.environment),
         default_platform=canonical.environment.get("DOCKER_DEFAULT_PLATFORM", ""),
         is_named_by_directory=canonical.is_named_by_directory,
+        variables=canonical.environment,
         declared_services=frozenset(canonical.disabled_services).union(
             service.name for service in converted.project.services
         ),

@@ -206,6 +206,7 @@ class Loaded:
         compose_variables: The `COMPOSE_*` variables, also those of env files.
         default_platform: `DOCKER_DEFAULT_PLATFORM`, also from an env file.
         is_named_by_directory: No flag, variable or `name:` gives the project's name.
+        variables: All variables of the project: the environment, and what env files add.
     """
 
     project: ProjectSpec
@@ -222,6 +223,7 @@ class Loaded:
     compose_variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     default_platform: str = ""
     is_named_by_directory: bool = False
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     def list_orphans(self, deployed: ProjectSpec | None) -> tuple[str, ...]:
         """Return the services of the deployed project that the files do not have."""

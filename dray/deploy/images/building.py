@@ -5,15 +5,15 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import io
-import os
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Final, TextIO, TypeAlias, cast
+from typing import Any, TextIO, TypeAlias, cast
 
 from dray.client import Client
 from dray.clock import SystemClock
 from dray.compose import Build, Loaded
 from dray.deploy.images.build_command import make_build_command, select_builds
 from dray.deploy.images.build_graph import order_builds_by_dependency
+from dray.deploy.images.build_variables import pass_arguments, pass_secrets
 from dray.deploy.images.docker_client import (
     REMOTE_BUILD_HINT,
     LocalImage,
@@ -48,8 +48,6 @@ from dray.utils.polling import poll
 from dray.views import Task
 
 Targets: TypeAlias = Mapping[str, ServiceTargets]  # by service
-
-_VARIABLE_BYTES_MAX: Final = 130_000  # Linux refuses a variable of 128 KiB
 
 
 async def fetch_targets(
@@ -329,10 +327,11 @@ def run_builds(
         best = choose_platforms(_list_users(spec, loaded, targets))
         if not platforms and best and native not in best:
             platforms = (min(best),)
-        secrets, variables = _pass_resolved_secrets(loaded, spec)
-        command = make_build_command(spec, secrets, images, ",".join(platforms))
+        secrets, variables = pass_secrets(loaded, spec)
+        resolved, arguments = pass_arguments(loaded, spec, environment)
+        command = make_build_command(resolved, secrets, images, ",".join(platforms))
         try:
-            build_image(command, err or io.StringIO(), {**environment, **variables})
+            build_image(command, err or io.StringIO(), {**environment, **arguments, **variables})
         except FailedPrecondition as error:  # its output went to the terminal, unread
             if foreign := sorted(set(map(normalize_platform, platforms)) - {native}):
                 error.hint = (
@@ -340,37 +339,3 @@ def run_builds(
                     f"if it lacks them (`exec format error`), {REMOTE_BUILD_HINT}"
                 )
             raise
-
-
-def _pass_resolved_secrets(loaded: Loaded, build: Build) -> tuple[dict[str, Any], dict[str, str]]:
-    """Return the definitions of the secrets for a build, and the variables that they refer to.
-
-    A secret that was decrypted or came from a command has no file that Docker could read.
-    """
-    definitions = dict(cast("dict[str, Any]", loaded.config.get("secrets") or {}))
-    mounts: Any = build.options.get("secrets") or ()
-    sources = {mount["source"] for mount in mounts}
-    present = {secret.key for secret in loaded.project.secrets if not secret.stored_key}
-    for key in sorted(sources - present):  # Docker would build with an empty value
-        if variable := (definitions.get(key) or {}).get("environment"):
-            raise FailedPrecondition(
-                f"the build of {build.service} needs the secret {key}, but {variable} is not set",
-                hint=f"export {variable}; a build cannot use a value that the cluster has",
-            )
-    needed = loaded.resolved_secrets & sources
-    variables = {}
-    for index, secret in enumerate(loaded.project.secrets):
-        if secret.key not in needed:
-            continue
-        if b"\0" in secret.content or len(secret.content) > _VARIABLE_BYTES_MAX:
-            raise FailedPrecondition(
-                f"cannot pass the secret {secret.key} to the build of {build.service}: "
-                f"it is binary or larger than {_VARIABLE_BYTES_MAX:,} bytes",
-                hint="use a plain file for it",
-            )
-        name = f"DRAY_BUILD_SECRET_{index}"
-        definitions[secret.key], variables[name] = (
-            {"environment": name},
-            os.fsdecode(secret.content),
-        )
-    return definitions, variables

@@ -13,7 +13,7 @@ from dray.compose.checks.exposure import _PAGE_BYTES_MAX
 from dray.compose.project import contradictions
 from dray.compose.schema.xdray_keys import LIST_LENGTH_MAX
 from dray.convert import wire
-from dray.deploy.images import building
+from dray.deploy.images import build_variables
 from dray.host.store.backup import prune_backups
 from dray.host.store.settings import BACKEND_QUOTA_BYTES
 from dray.host.supervision.processes import LOG_BYTES_MAX
@@ -75,7 +75,9 @@ def render_projects() -> str:
     rows = {
         "a service, with its environment": f"{format_size(wire.SERVICE_SPEC_BYTES_MAX)}",
         "a secret or config": f"{format_size(wire.CONTENT_BYTES_MAX)}",
-        "a SOPS build secret": f"{format_size(building._VARIABLE_BYTES_MAX)} of text",
+        "a build secret in a variable or SOPS file": format_size(
+            build_variables._VARIABLE_BYTES_MAX
+        ),
         "replicas": (
             f"{cluster.tasks_per_node_max} per node, {contradictions.REPLICAS_MAX:,} per service"
         ),

@@ -9,7 +9,7 @@ from dray.access.secret_sources import SecretSources
 from dray.cli.app import main
 from dray.compose import Loaded, LoadRequest, Rejected, load
 from dray.compose.parse.sops import SopsFormat, restrict_key_types
-from dray.deploy.images.building import _pass_resolved_secrets
+from dray.deploy.images.build_variables import pass_secrets
 from dray.errors import FailedPrecondition
 from dray.files import DiskFiles
 from tests.support.fakes.sops import encrypt, install_fake_sops
@@ -313,11 +313,11 @@ def test_a_sops_build_secret_is_passed_decrypted_in_a_variable_unless_binary(che
     """Docker would read the ciphertext from the file."""
     compose = "services: {web: {build: {context: ., secrets: [pw]}}}\nsecrets: {pw: {file: file}}"
     loaded = checkout.load(compose, encrypt("hunter2"))
-    definitions, variables = _pass_resolved_secrets(loaded, loaded.builds[0])
+    definitions, variables = pass_secrets(loaded, loaded.builds[0])
     assert variables == {definitions["pw"]["environment"]: "hunter2"}
     loaded = checkout.load(compose, encrypt("\0"))
     with pytest.raises(FailedPrecondition, match="binary"):
-        _pass_resolved_secrets(loaded, loaded.builds[0])
+        pass_secrets(loaded, loaded.builds[0])
 
 
 @pytest.mark.parametrize(
@@ -341,4 +341,4 @@ def test_a_build_is_refused_if_the_variable_of_its_secret_is_not_set(checkout):
     path = checkout.write(build + "secrets: {pw: {environment: NPM_TOKEN}}")
     loaded = load(LoadRequest((path,)), DiskFiles(), checkout.sources)
     with pytest.raises(FailedPrecondition, match="NPM_TOKEN is not set"):
-        _pass_resolved_secrets(loaded, loaded.builds[0])
+        pass_secrets(loaded, loaded.builds[0])
