@@ -53,7 +53,7 @@ def sent_reference(reference: str, image_id: str) -> str:
 
 
 def imported_reference(reference: str, image_id: str) -> str:
-    """Return the name of an image that an import or a rebuild has found only on a node."""
+    """Return the name under which nodes keep an image that was found on one, by content or id."""
     name, tag = reference.partition("@")[0], "latest"
     if ":" in name.rpartition("/")[2]:
         name, _, tag = name.rpartition(":")
@@ -64,9 +64,9 @@ def imported_reference(reference: str, image_id: str) -> str:
 def compute_content_digest(inspection: Mapping[str, Any]) -> str:
     """Return a digest of the parts of an inspected image that affect a running container."""
     parts = {key: inspection.get(key) for key in ("Os", "Architecture", "Variant", "RootFS")}
-    # Engines differ in which unset fields they include.
+    # Engines differ in which unset fields they include. Only the classic store has the parent's id.
     config = inspection.get("Config") or {}
-    parts["Config"] = {key: value for key, value in config.items() if value}
+    parts["Config"] = {key: value for key, value in config.items() if value and key != "Image"}
     return f"sha256:{sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()}"
 
 

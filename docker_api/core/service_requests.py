@@ -218,7 +218,7 @@ def apply_service_changes(
     )
     service = flag_file_templates(_merge_changes(current, reported.service, wanted.service), names)
     if service.task.container.image.reference != current.task.container.image.reference:
-        service = dataclasses.replace(service, image_pin=None)
+        service = dataclasses.replace(service, image_pin=None, image_content="")
     update = dataclasses.replace(service.update, prefers_rollback=False)  # the API reports "pause"
     services = (dataclasses.replace(service, update=update).with_explicit_updates(),)
     project = dataclasses.replace(wanted.project, services=services)

@@ -116,7 +116,7 @@ class ServiceRecord:
     @property
     def spare_image_name(self) -> str:
         """The name of its image's copies, if nothing else ties them to it; otherwise empty."""
-        reference = self.spec.task.container.image.reference
+        reference = self.spec.pinned_image.reference
         if self.spec.image_pin is not None or self.has_project_image or is_sent(reference):
             return ""
         return spare_image_name(self.project, reference)

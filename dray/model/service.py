@@ -12,6 +12,7 @@ import enum
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from dray.images import imported_reference
 from dray.model.container import ContainerSpec, ImageOptions, ImagePin, PullPolicy
 from dray.model.extensions import ONLY_BY_HAND, RestartAction, ServiceExtensions
 from dray.model.ports import PublishedPort
@@ -364,6 +365,8 @@ class ServiceSpec:
         image_pin: What the tag of its image was resolved to; None: every node resolves it.
         local_paths: The places of the service's local paths, sorted by target; earlier releases
             stored none. They alone make no revision.
+        image_content: The digest of the image's content, if the image was found on a node and not
+            in a registry; otherwise empty.
     """
 
     name: str
@@ -379,6 +382,7 @@ class ServiceSpec:
     dray: ServiceExtensions = ServiceExtensions()
     image_pin: ImagePin | None = None
     local_paths: tuple[LocalPath, ...] = field(default=(), compare=False)
+    image_content: str = ""
 
     def can_create_container(self, replicas: int) -> bool:
         """Return whether a service with so many replicas can have containers before it starts.
@@ -405,8 +409,12 @@ class ServiceSpec:
 
     @property
     def pinned_image(self) -> ImageOptions:
-        """The image as nodes pull it: by its digest if it is pinned, which needs no second pull."""
+        """The image as nodes get it: by its digest, or by the name that they keep it under."""
         image = self.task.container.image
+        if self.image_pin is None and self.image_content:
+            # Whatever the file's policy, other nodes may copy it.
+            kept = imported_reference(image.reference, self.image_content)
+            return ImageOptions(kept, image.platform)
         if self.image_pin is None:
             return image
         reference = f"{image.reference.partition('@')[0]}@{self.image_pin.digest}"
@@ -417,7 +425,7 @@ class ServiceSpec:
     @property
     def pinned_task(self) -> TaskTemplate:
         """The task template, with `pinned_image`."""
-        if self.image_pin is None:
+        if self.image_pin is None and not self.image_content:
             return self.task
         return replace(self.task, container=replace(self.task.container, image=self.pinned_image))
 
@@ -484,11 +492,17 @@ class ServiceSpec:
         return replace(self, update=update, rollback=rollback)
 
     def has_pin_of(self, other: ServiceSpec) -> bool:
-        """Return whether the pins of two revisions mean the same image, given the same tag."""
+        """Return whether two revisions have the same image, given the same tag.
+
+        A revision without a content agrees with any, because an older scheduler drops that field.
+        """
         if self.image_pin is not None and other.image_pin is not None:
             return self.image_pin.digest == other.image_pin.digest
+        if self.image_content and other.image_content:
+            return self.image_content == other.image_content
         pin = self.image_pin or other.image_pin
-        return pin is None or pin.is_adopted
+        unpinned = other if self.image_pin else self
+        return pin is None or (pin.is_adopted and not unpinned.image_content)
 
     def keeps_tasks_of(self, other: ServiceSpec) -> bool:
         """Return whether tasks of another revision keep running under this one.

@@ -24,6 +24,7 @@ class ImageLookup:
         with_platform_check: Set `ImageInfo.problem` if the node has the image, but can neither run
             nor emulate its platform.
         with_layers: Return `ImageInfo.layers` and `ImageInfo.size_bytes` too.
+        with_identity: Return `ImageInfo.content_digest` and the ages too.
     """
 
     reference: str
@@ -34,6 +35,7 @@ class ImageLookup:
     with_config: bool = False
     with_platform_check: bool = False
     with_layers: bool = False
+    with_identity: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,12 @@ class ImageInfo:
         layers: The digests of the image's layers, as in `ImageLayers.digests`; none: they were not
             asked for.
         size_bytes: The image's size in the engine; 0: as for `layers`.
+        content_digest: The digest of the image's layers and configuration, which both of Docker's
+            image stores agree on; empty: it was not asked for, or the node's release does not
+            report it.
+        age_s: The time since the image was built, in seconds. None: unknown.
+        tag_age_s: The time since the image last got a tag, in seconds. None: unknown; the classic
+            image store records it for a build, but not for a pull or a load.
     """
 
     index: int = 0
@@ -73,6 +81,9 @@ class ImageInfo:
     config: ImageConfig | None = None
     layers: tuple[str, ...] = ()
     size_bytes: int = 0
+    content_digest: str = ""
+    age_s: float | None = None
+    tag_age_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

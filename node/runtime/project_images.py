@@ -12,7 +12,15 @@ from dataclasses import replace
 from typing import TypeAlias
 
 from dray.errors import NotFound
-from dray.images import is_meant, is_reference, is_sent, project_image_name
+from dray.images import (
+    is_imported,
+    is_meant,
+    is_named_after,
+    is_reference,
+    is_sent,
+    project_image_name,
+    strip_content_tag,
+)
 from dray.model import ImageOptions, PullPolicy
 from dray.node.runtime.interface import (
     ContainerRequest,
@@ -113,3 +121,13 @@ class ProjectImages:
 
 ImageStore: TypeAlias = Runtime | ProjectImages
 """All images of the node, or those of one project."""
+
+
+async def find_by_name_or_content(store: ImageStore, lookup: ImageLookup) -> ImageInfo:
+    """Look an image up. One that is named by its content may be here under its plain tag only."""
+    image = await store.inspect_image(lookup)
+    if image.image_id or lookup.image_id or not is_imported(lookup.reference):
+        return image
+    plain = replace(lookup, reference=strip_content_tag(lookup.reference), with_identity=True)
+    image = await store.inspect_image(plain)
+    return image if is_named_after(lookup.reference, image.content_digest) else ImageInfo()

@@ -3244,10 +3244,15 @@ class ServiceSpec(_message.Message):
     DRAY_FIELD_NUMBER: _builtins.int
     IMAGE_PIN_FIELD_NUMBER: _builtins.int
     LOCAL_PATHS_FIELD_NUMBER: _builtins.int
+    IMAGE_CONTENT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name within the project."""
     endpoint_mode: Global___EndpointMode.ValueType
     """What the name answers. Absent: VIP."""
+    image_content: _builtins.str
+    """The digest of its image's content, "sha256:…", if the image was found on a node and not in a
+    registry. Empty: none; in an apply that keeps the image, the stored one stays.
+    """
     @_builtins.property
     def task(self) -> Global___TaskTemplate:
         """What makes a task. Refused when absent."""
@@ -3312,10 +3317,11 @@ class ServiceSpec(_message.Message):
         dray: Global___ServiceExtensions | None = ...,
         image_pin: Global___ImagePin | None = ...,
         local_paths: _abc.Iterable[Global___LocalPath] | None = ...,
+        image_content: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["dray", b"dray", "image_pin", b"image_pin", "mode", b"mode", "placement", b"placement", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["depends_on", b"depends_on", "dray", b"dray", "endpoint_mode", b"endpoint_mode", "image_pin", b"image_pin", "labels", b"labels", "local_paths", b"local_paths", "mode", b"mode", "name", b"name", "placement", b"placement", "ports", b"ports", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["depends_on", b"depends_on", "dray", b"dray", "endpoint_mode", b"endpoint_mode", "image_content", b"image_content", "image_pin", b"image_pin", "labels", b"labels", "local_paths", b"local_paths", "mode", b"mode", "name", b"name", "placement", b"placement", "ports", b"ports", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

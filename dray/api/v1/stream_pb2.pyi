@@ -773,6 +773,7 @@ class ImageLookup(_message.Message):
     WITH_CONFIG_FIELD_NUMBER: _builtins.int
     WITH_PLATFORM_CHECK_FIELD_NUMBER: _builtins.int
     WITH_LAYERS_FIELD_NUMBER: _builtins.int
+    WITH_IDENTITY_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     """The image's reference."""
     image_id: _builtins.str
@@ -791,6 +792,8 @@ class ImageLookup(_message.Message):
     """
     with_layers: _builtins.bool
     """Return `ImageInfo.layers` and `ImageInfo.size_bytes` too."""
+    with_identity: _builtins.bool
+    """Return `ImageInfo.content_digest` and the ages too."""
     @_builtins.property
     def held_chains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a copy between nodes: the OCI chain ids of layers that the archive may omit, at most 512."""
@@ -806,10 +809,11 @@ class ImageLookup(_message.Message):
         with_config: _builtins.bool = ...,
         with_platform_check: _builtins.bool = ...,
         with_layers: _builtins.bool = ...,
+        with_identity: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "held_chains", b"held_chains", "image_id", b"image_id", "platform", b"platform", "reference", b"reference", "with_config", b"with_config", "with_layers", b"with_layers", "with_platform_check", b"with_platform_check"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "held_chains", b"held_chains", "image_id", b"image_id", "platform", b"platform", "reference", b"reference", "with_config", b"with_config", "with_identity", b"with_identity", "with_layers", b"with_layers", "with_platform_check", b"with_platform_check"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -856,6 +860,9 @@ class ImageInfo(_message.Message):
     CONFIG_FIELD_NUMBER: _builtins.int
     LAYERS_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    CONTENT_DIGEST_FIELD_NUMBER: _builtins.int
+    AGE_S_FIELD_NUMBER: _builtins.int
+    TAG_AGE_S_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """Position of the image in the query."""
     image_id: _builtins.str
@@ -864,6 +871,16 @@ class ImageInfo(_message.Message):
     """Why the registry gave no digest, or why the platform check failed; empty: neither applies."""
     size_bytes: _builtins.int
     """The image's size in the engine; 0: as for `layers`."""
+    content_digest: _builtins.str
+    """The digest of the image's layers and configuration, which both of Docker's image stores agree
+    on; empty: it was not asked for, or the node's release does not report it.
+    """
+    age_s: _builtins.float
+    """The time since the image was built, in seconds. Absent: unknown."""
+    tag_age_s: _builtins.float
+    """The time since the image last got a tag, in seconds. Absent: unknown; the classic image store
+    records it for a build, but not for a pull or a load.
+    """
     @_builtins.property
     def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The image's digests in its repository; none: it was built or loaded, or there is a problem."""
@@ -886,12 +903,22 @@ class ImageInfo(_message.Message):
         config: Global___ImageConfig | None = ...,
         layers: _abc.Iterable[_builtins.str] | None = ...,
         size_bytes: _builtins.int = ...,
+        content_digest: _builtins.str = ...,
+        age_s: _builtins.float | None = ...,
+        tag_age_s: _builtins.float | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_age_s", b"_age_s", "_tag_age_s", b"_tag_age_s", "age_s", b"age_s", "config", b"config", "tag_age_s", b"tag_age_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "digests", b"digests", "image_id", b"image_id", "index", b"index", "layers", b"layers", "problem", b"problem", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_s", b"_age_s", "_tag_age_s", b"_tag_age_s", "age_s", b"age_s", "config", b"config", "content_digest", b"content_digest", "digests", b"digests", "image_id", b"image_id", "index", b"index", "layers", b"layers", "problem", b"problem", "size_bytes", b"size_bytes", "tag_age_s", b"tag_age_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__age_s: _TypeAlias = _typing.Literal["age_s"]  # noqa: Y015
+    _WhichOneofArgType__age_s: _TypeAlias = _typing.Literal["_age_s", b"_age_s"]  # noqa: Y015
+    _WhichOneofReturnType__tag_age_s: _TypeAlias = _typing.Literal["tag_age_s"]  # noqa: Y015
+    _WhichOneofArgType__tag_age_s: _TypeAlias = _typing.Literal["_tag_age_s", b"_tag_age_s"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__age_s) -> _WhichOneofReturnType__age_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__tag_age_s) -> _WhichOneofReturnType__tag_age_s | None: ...
 
 Global___ImageInfo: _TypeAlias = ImageInfo  # noqa: Y015
 

@@ -267,8 +267,8 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
     replacing, updating = list(used), list[Change]()
     if (change := _image_digest_change(old, new)) is not None:
         (updating if new.has_pin_of(old) else replacing).append(change)
-    if old.image_pin != new.image_pin:
-        old = dataclasses.replace(old, image_pin=new.image_pin)
+    if (old.image_pin, old.image_content) != (new.image_pin, new.image_content):
+        old = dataclasses.replace(old, image_pin=new.image_pin, image_content=new.image_content)
     for field, change in _diff_values(old, new, ""):
         shown = dataclasses.replace(change, path=f"{prefix}.{change.path}".rstrip("."))
         if change.path == "x-dray.volume_loss":  # one key for three fields
@@ -312,8 +312,8 @@ def _format_volume_loss(extensions: ServiceExtensions) -> str:
 
 
 def _image_digest_change(old: ServiceSpec, new: ServiceSpec) -> Change | None:
-    """Return the change of the pinned digest; None: there is none, or a new tag explains it."""
-    before, after = (spec.image_pin.digest if spec.image_pin else "" for spec in (old, new))
+    """Return the change of the image's digest; None: there is none, or a new tag explains it."""
+    before, after = (s.image_pin.digest if s.image_pin else s.image_content for s in (old, new))
     if before == after or old.task.container.image.reference != new.task.container.image.reference:
         return None
     return Change(

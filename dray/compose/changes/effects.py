@@ -67,6 +67,7 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
         "also by `restart`: applies at once; exited containers restart if the new policy says so",
     ),
     "services.image_pin": _REPLACES_TASKS,
+    "services.image_content": _REPLACES_TASKS,
     "services.local_paths": ChangeRule(TaskImpact.NOTHING, "set by `dray up`"),
     "services.mode.kind": _REPLACES_TASKS,
     "services.mode.replicas": ChangeRule(

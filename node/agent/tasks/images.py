@@ -23,6 +23,7 @@ from dray.images import (
     is_sent,
     reference_for_copied_image,
     spare_image_name,
+    strip_content_tag,
 )
 from dray.model import ImageOptions, PullPolicy
 from dray.names import TaskId
@@ -40,8 +41,9 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
     Runtime,
 )
-from dray.node.runtime.project_images import ImageStore, ProjectImages
+from dray.node.runtime.project_images import ImageStore, ProjectImages, find_by_name_or_content
 from dray.node.system.signals import cancel_and_discard
+from dray.views import ImageLookup
 
 ArchiveLoader: TypeAlias = Callable[[AsyncIterator[bytes]], Awaitable[None]]
 PeerImageFetcher: TypeAlias = Callable[[TaskId, Sequence[str], ArchiveLoader], Awaitable[None]]
@@ -130,15 +132,34 @@ class TaskImageProvider:
         self, work: AttemptSpec, request: ContainerRequest
     ) -> CreateResult | Refused:
         """Create a container, from the copy of its image if that was not pulled."""
+        if created := await self._create_from_plain_tag(work, request):
+            return created
         created = await self._get_store(work).create(request)
         for name in _list_copy_names(work, request.spec.image):
             if not isinstance(created, Refused) or created.kind is not RefusalKind.IMAGE_NOT_FOUND:
                 break
-            spec = replace(request.spec, image=replace(request.spec.image, reference=name))
-            from_copy = await self._get_store(work).create(replace(request, spec=spec))
+            from_copy = await self._get_store(work).create(_with_image_name(request, name))
             if not isinstance(from_copy, Refused) or from_copy.kind is not created.kind:
                 return from_copy
         return created
+
+    async def _create_from_plain_tag(
+        self, work: AttemptSpec, request: ContainerRequest
+    ) -> CreateResult | Refused | None:
+        """Use a kept image by the file's tag, which `docker ps` then shows; None: it has moved."""
+        kept = request.spec.image.reference
+        if not is_imported(kept) or work.spec_entry.has_project_image:
+            return None
+        tag, inspect = strip_content_tag(kept), self._runtime.inspect_image
+        image_id = (await inspect(ImageLookup(kept))).image_id
+        if not image_id or (await inspect(ImageLookup(tag))).image_id != image_id:
+            return None
+        created = await self._runtime.create(_with_image_name(request, tag))
+        if (await inspect(ImageLookup(tag))).image_id == image_id:
+            return created
+        if isinstance(created, CreateResult):  # a build has ended meanwhile
+            await self._runtime.remove(created.container_id)
+        return None
 
     async def list_declared_volumes(self, work: AttemptSpec) -> tuple[str, ...] | Refused:
         """Return the `VOLUME` paths of an image that was pulled or copied."""
@@ -160,9 +181,15 @@ class TaskImageProvider:
         """Return the image if it was pulled or copied before."""
         image = work.spec_entry.template.container.image
         never = replace(image, pull_policy=PullPolicy.NEVER)
-        local = await self._get_store(work).pull(never)
+        store = self._get_store(work)
+        local = await store.pull(never)
+        if isinstance(local, Refused) and is_imported(image.reference):
+            plain = await find_by_name_or_content(store, ImageLookup(image.reference))
+            if plain.image_id:
+                await store.tag_image(plain.image_id, image.reference)
+                local = await store.pull(never)
         for name in _list_copy_names(work, image) if isinstance(local, Refused) else ():
-            copy = await self._get_store(work).pull(replace(never, reference=name))
+            copy = await store.pull(replace(never, reference=name))
             if isinstance(copy, PullResult):
                 return copy
         return local
@@ -262,6 +289,11 @@ class TaskImageProvider:
             if isinstance(local := await self._find_local_image(work), Refused):
                 raise NotFound(local.message)
             return local
+
+
+def _with_image_name(request: ContainerRequest, name: str) -> ContainerRequest:
+    image = replace(request.spec.image, reference=name)
+    return replace(request, spec=replace(request.spec, image=image))
 
 
 def _find_twin(images: Sequence[LocalLayers], reference: str) -> LocalLayers | None:

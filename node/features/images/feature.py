@@ -34,7 +34,7 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
     Runtime,
 )
-from dray.node.runtime.project_images import ImageStore, ProjectImages
+from dray.node.runtime.project_images import ImageStore, ProjectImages, find_by_name_or_content
 from dray.node.session.relays import Relay, make_unsupported_error
 from dray.node.session.reports import to_pull_progress_message
 from dray.node.system.signals import cancel_and_discard
@@ -217,7 +217,7 @@ async def inspect_images(
         async with slots:
             if query.in_registry:
                 return replace(await _resolve_in_registry(runtime, lookup), index=index)
-            info = await runtime.inspect_image(lookup)
+            info = await find_by_name_or_content(runtime, lookup)
             if info.image_id and lookup.with_platform_check:
                 info = replace(info, problem=await _check_platform(runtime, lookup, platforms))
             return replace(info, index=index)
@@ -260,7 +260,7 @@ async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[
     """
     try:
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-            image = await runtime.inspect_image(lookup)
+            image = await find_by_name_or_content(runtime, lookup)
             if not image.image_id and not lookup.image_id:
                 copy = replace(lookup, reference=reference_for_copied_image(lookup.reference))
                 image = await runtime.inspect_image(copy)

@@ -10,13 +10,15 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from dray.clock import SystemClock
 from dray.errors import DrayError, InvalidRequest, NotFound, ResourceExhausted, Unavailable
 from dray.image_archive import pass_if_complete
-from dray.images import DISK_FULL_KEY, is_meant, is_sent, repository_of
+from dray.images import DISK_FULL_KEY, compute_content_digest, is_meant, is_sent, repository_of
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
 from dray.node.runtime.docker.core.answers import (
     EngineJson,
     extract_stream_error,
+    parse_rfc3339_ns,
     uses_containerd_store,
 )
 from dray.node.runtime.docker.core.errors import classify_pull_error, to_single_line
@@ -51,9 +53,23 @@ async def inspect_image(client: EngineClient, lookup: ImageLookup) -> ImageInfo:
     digests = sorted({name.partition("@")[2] for name in names})
     config = config_from_image(image) if lookup.with_config else None
     info = ImageInfo(image_id=image["Id"], digests=tuple(digests), config=config)
+    if lookup.with_identity:
+        info = replace(
+            info,
+            # An engine may describe nothing of an incomplete image; all would then look alike.
+            content_digest=compute_content_digest(image) if image.get("Architecture") else "",
+            age_s=_measure_age_s(image.get("Created")),
+            tag_age_s=_measure_age_s((image.get("Metadata") or {}).get("LastTagTime")),
+        )
     if lookup.with_layers:
         return replace(info, layers=_get_layers(image), size_bytes=int(image.get("Size") or 0))
     return info
+
+
+def _measure_age_s(moment: str | None) -> float | None:
+    """Return the time since one of the engine's timestamps; it writes the year 1 for none."""
+    unix_ns = parse_rfc3339_ns(moment or "")
+    return SystemClock().unix_s() - unix_ns / 1e9 if unix_ns and unix_ns > 0 else None
 
 
 @contextlib.asynccontextmanager

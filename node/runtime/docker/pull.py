@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from dray.errors import DeadlineExceeded, DrayError, PeerMisbehaved, Unavailable
-from dray.images import DOCKER_HUB, is_digest, registry_of
+from dray.images import DOCKER_HUB, is_digest, reference_for_copied_image, registry_of
 from dray.model import ImageOptions, PullPolicy
 from dray.node.runtime.core.images import parse_credentials
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
@@ -250,7 +250,7 @@ class ImagePuller:
             return Refused(RefusalKind.IMAGE_NOT_FOUND, text, retryable=True)
         if not local_name:
             await self._refresh_tag_time(image)
-            await self._tag_if_missing(image.reference)
+            await self._name_pinned_image(image.reference, fetched["Id"])
         is_new = local is None or local["Id"] != fetched["Id"]
         return PullResult(
             fetched["Id"], was_downloaded=is_new, platform=_get_image_platform(fetched)
@@ -287,14 +287,20 @@ class ImagePuller:
             return True
         return now_ns - tagged_ns > image.pull_refresh_after_s * _NS_PER_S
 
-    async def _tag_if_missing(self, reference: str) -> None:
-        """Give an image of `name:tag@digest` its tag, which serves when the registry is down.
+    async def _name_pinned_image(self, reference: str, image_id: str) -> None:
+        """Give an image of `name:tag@digest` a tag, without which `docker image prune` takes it.
 
-        A tag that exists stays: services without a pin may run it.
+        Its own tag also serves when the registry is down. If that names another image, it stays:
+        it belongs to the node's users.
         """
         tagged = reference.partition("@")[0]
-        name, tag = split_name_and_tag(tagged)
-        if tagged != reference and await find_image(self._client, f"{name}:{tag}") is None:
+        if tagged == reference:
+            return
+        other = await find_image(self._client, tagged)
+        if other is None or other["Id"] != image_id:
+            name, tag = split_name_and_tag(
+                reference_for_copied_image(reference) if other else tagged
+            )
             path = f"/images/{quote_path_segment(reference)}/tag"
             await self._client.call("POST", path, query={"repo": name, "tag": tag})
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
 from dray.errors import DrayError, FailedPrecondition, Unavailable
-from dray.images import is_sent
+from dray.images import abbreviate_digests, is_sent
 from dray.model import EventKind, EventLevel, ServiceKey
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core import releases
@@ -112,14 +112,15 @@ async def require_built_images(term: Term, project: str, changes: Sequence[Servi
         (ServiceKey(project, service.service), change.after)
         for service in changes
         for change in service.changes
-        if change.path == "image" and is_sent(change.after)
+        if change.path in ("image", "image.digest")
     }
     names = {
         (key, reference): record.local_image_names
         for record in view.snapshot.revisions.values()
-        for key, reference in restored
+        for key, image in restored
         if key == ServiceKey(record.project, record.spec.name)
-        and record.spec.task.container.image.reference == reference
+        and is_sent(reference := record.spec.pinned_image.reference)
+        and image in (reference, abbreviate_digests(record.spec.image_content))
     }
     nodes = list(filter(view.is_connected, view.snapshot.nodes))
     for (key, reference), local_names in sorted(names.items()):

@@ -85,6 +85,7 @@ def build_run_service(record: ServiceRecord, run: JobRun, now_unix_s: float) -> 
                 run=run,
             ),
             image_pin=spec.image_pin,
+            image_content=spec.image_content,
         ),
         ServiceRevision(1),
         now_unix_s,

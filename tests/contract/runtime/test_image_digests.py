@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from dray.images import is_digest, reference_for_copied_image
+import time
+
+import pytest
+
+from dray.images import imported_reference, is_digest, reference_for_copied_image
 from dray.model import ImageOptions, PullPolicy
 from dray.node.runtime.interface import PullResult, RefusalKind, Refused
-from dray.node.runtime.project_images import ProjectImages
+from dray.node.runtime.project_images import ProjectImages, find_by_name_or_content
 from dray.views import ImageInfo, ImageLookup
+from tests.contract.runtime.conftest import ENGINES
 from tests.contract.runtime.rig import Rig, created
 
 
@@ -63,3 +68,34 @@ async def test_an_image_pulled_by_a_tenant_is_visible_only_to_its_project(rig: R
         by_id = ImageLookup(tagged, pulled.image_digest)
         assert (await shop.inspect_image(by_id)).image_id == pulled.image_digest
         assert await bank.inspect_image(by_id) == ImageInfo()
+
+
+@pytest.mark.parametrize("real_engine", list(ENGINES), indirect=True)  # a fake image has no content
+async def test_the_content_of_an_image_outlasts_its_name_and_a_copy(rig: Rig) -> None:
+    """Both image stores also record the time of a new tag, which tells a build from a leftover."""
+    async with rig.runtime() as runtime:
+        tagged = await rig.offer_image()
+        assert isinstance(await runtime.pull(ImageOptions(tagged)), PullResult)
+        pulled = await runtime.inspect_image(ImageLookup(tagged, with_identity=True))
+        assert is_digest(pulled.content_digest)
+        assert pulled.age_s is not None
+
+        kept = ImageLookup(imported_reference(tagged, pulled.content_digest), with_identity=True)
+        assert await runtime.inspect_image(kept) == ImageInfo()
+        assert (await find_by_name_or_content(runtime, kept)).image_id == pulled.image_id
+        other = ImageLookup(imported_reference(tagged, f"sha256:{'0' * 64}"))
+        assert await find_by_name_or_content(runtime, other) == ImageInfo()
+
+        async with runtime.save_image(pulled.image_id) as pieces:
+            archive = [piece async for piece in pieces]
+        assert await runtime.remove_image(tagged) is None
+
+        async def chunks():
+            for piece in archive:
+                yield piece
+
+        started_s = time.monotonic()
+        await runtime.import_image(kept.reference, chunks())
+        copy = await runtime.inspect_image(kept)
+        assert copy.content_digest == pulled.content_digest
+        assert 0 <= copy.tag_age_s <= time.monotonic() - started_s

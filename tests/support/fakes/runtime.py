@@ -466,7 +466,8 @@ class FakeRuntime:
         if name not in images or lookup.platform not in ("", images[name]):
             return ImageInfo()
         digests = (name.partition("@")[2],) if "@" in name else ()
-        return ImageInfo(image_id=image_digest(name), digests=digests)
+        content = image_digest(name) if lookup.with_identity else ""
+        return ImageInfo(image_id=image_digest(name), digests=digests, content_digest=content)
 
     async def list_image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
         """Return the paths that a local image declares with `VOLUME`."""

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from dray.cluster.metrics import MetricSpec, Sample
+from dray.images import is_imported, strip_content_tag
 from dray.model import NetworkMode, TaskTemplate
 from dray.node.agent.core.container_request import format_attempt_container_name
 from dray.node.agent.core.task import TaskState
@@ -98,10 +99,11 @@ def list_container_samples(
 ) -> Iterator[Sample]:
     """Yield the samples of a task's running container."""
     slot, limits = task.slot, template.container.limits
+    image = template.container.image.reference
     labels = (
         counters.cgroup,
         format_attempt_container_name(task.task_id, slot, task.container_number),
-        template.container.image.reference,
+        strip_content_tag(image) if is_imported(image) else image,
         slot.project,
         slot.service,
         slot.project,

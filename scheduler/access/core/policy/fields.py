@@ -150,7 +150,8 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     ),
     model.ServiceSpec: _classify(
         "name task mode placement update rollback endpoint_mode ports depends_on dray image_pin "
-        "local_paths",
+        # A tenant's `image_content` names an image in its project's namespace only.
+        "local_paths image_content",
         labels=dataclasses.replace(_LABELS, key="deploy.labels"),
     ),
     model.LocalPath: _classify("target place key"),

@@ -7,7 +7,15 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from dray.cluster.revisions import list_protected_revisions
-from dray.images import PROJECT_IMAGE_HOST, full_name, is_copy, is_sent, registry_of, repository_of
+from dray.images import (
+    PROJECT_IMAGE_HOST,
+    full_name,
+    is_copy,
+    is_imported,
+    is_sent,
+    registry_of,
+    repository_of,
+)
 from dray.model import MountKind, ServiceKey, ServiceRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState, StorageAnswer, StoredImage
@@ -85,8 +93,8 @@ def is_own(image: StoredImage) -> bool:
     # containerd's store gives every image a digest, which is its id.
     is_loaded = all(name.endswith(f"@{image.image_id}") for name in in_registries)
     return bool(image.tags) and all(
-        is_copy(tag)
-        or (is_sent(tag) and is_loaded)
+        is_imported(tag)
+        or ((is_sent(tag) or is_copy(tag)) and is_loaded)
         or (registry_of(tag) == PROJECT_IMAGE_HOST and not in_registries)
         for tag in image.tags
     )
@@ -101,6 +109,7 @@ def list_registry_references(image: StoredImage) -> tuple[str, ...]:
     references = tuple(name for name in image.digests if registry_of(name) != PROJECT_IMAGE_HOST)
     repositories = set(map(repository_of, references))
     tags = [tag for tag in image.tags if registry_of(tag) != PROJECT_IMAGE_HOST]
+    tags = [tag for tag in tags if not is_copy(tag)]  # it is only another name of its digest
     is_local = any(is_sent(tag) or repository_of(tag) not in repositories for tag in tags)
     return () if is_local else (*references, *tags)
 

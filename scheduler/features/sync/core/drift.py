@@ -99,7 +99,8 @@ def _hash_backups(snapshot: Snapshot, record: ServiceRecord) -> bytes:
 def _compute_fingerprint(snapshot: Snapshot, record: ServiceRecord) -> bytes:
     """Hash a service and what it uses, without restarts, image pins and autoscaled replicas."""
     spec = replace(record.spec, task=replace(record.spec.task, force=0), image_pin=None)
-    spec = replace(spec, local_paths=())  # stored fingerprints were computed without them
+    # Stored fingerprints were computed without these.
+    spec = replace(spec, local_paths=(), image_content="")
     if spec.dray.autoscale is not None and not spec.mode.is_off:
         spec = spec.scaled(1)
     project = snapshot.projects.get(record.project)
