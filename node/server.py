@@ -85,7 +85,11 @@ class Server:
         )
         pids = await asyncio.to_thread(read_default_pids_limit)
         runtime = PoolRuntime(
-            settings.engine_socket, pool, own_login=read_node_login, default_pids=pids
+            settings.engine_socket,
+            pool,
+            own_login=read_node_login,
+            default_pids=pids,
+            reaches_registries=True,
         )
         host = Host(
             settings,

@@ -29,6 +29,7 @@ from dray.model import (
     StringMap,
 )
 from dray.names import ClusterId, TaskId
+from dray.node.runtime.core.usage import ContainerUsage
 from dray.node.runtime.failures import EngineFailures
 from dray.node.runtime.setups import ContainerSetup
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
@@ -547,23 +548,6 @@ class Volume:
     is_local_plugin: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class ContainerUsage:
-    """Resource use of one container; counters start at 0 with it.
-
-    `memory_bytes` is the working set, without inactive file pages.
-    """
-
-    container_id: str
-    cpu_total_ns: int
-    memory_bytes: int
-    pids: int
-    network_rx_bytes: int
-    network_tx_bytes: int
-    block_read_bytes: int
-    block_write_bytes: int
-
-
 class Runtime(Protocol):
     """A container engine on this host.
 
@@ -833,6 +817,12 @@ class Runtime(Protocol):
         with_node_login: bool = True,
     ) -> str | Refused:
         """Return the digest that a registry has for a reference; of its index, if it has one."""
+        ...
+
+    async def fetch_registry_layers(
+        self, image: ImageOptions, login: RegistryCredentials | None, with_node_login: bool = True
+    ) -> tuple[str, ...] | Refused:
+        """Return the layers that an image has in its registry, without pulling it."""
         ...
 
     def save_image(self, image_id: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:

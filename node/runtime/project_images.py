@@ -85,6 +85,12 @@ class ProjectImages:
         """Return the digest that a registry has for a reference, without the node's login."""
         return await self._runtime.resolve_image(reference, credentials, with_node_login=False)
 
+    async def fetch_registry_layers(
+        self, image: ImageOptions, login: RegistryCredentials | None
+    ) -> tuple[str, ...] | Refused:
+        """Return the layers that an image has in its registry, without the node's login."""
+        return await self._runtime.fetch_registry_layers(image, login, with_node_login=False)
+
     async def import_image(self, reference: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an archive without tags as one of the project's images."""
         await self._runtime.import_image(self._to_local_name(reference), chunks)

@@ -248,7 +248,13 @@ async def _resolve_in_registry(runtime: ImageStore, lookup: ImageLookup) -> Imag
     digest = await runtime.resolve_image(lookup.reference, login)
     if isinstance(digest, Refused):
         return ImageInfo(problem=digest.message)
-    return ImageInfo(digests=(digest,))
+    if not lookup.with_layers:
+        return ImageInfo(digests=(digest,))
+    pinned = ImageOptions(f"{lookup.reference.partition('@')[0]}@{digest}", lookup.platform)
+    layers = await runtime.fetch_registry_layers(pinned, login)
+    if isinstance(layers, Refused):
+        return ImageInfo(digests=(digest,), problem=layers.message)
+    return ImageInfo(digests=(digest,), layers=layers)
 
 
 async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[bytes]:

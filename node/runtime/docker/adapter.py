@@ -23,7 +23,6 @@ from collections.abc import (
 )
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -37,6 +36,7 @@ from dray.errors import (
 )
 from dray.model import Health, Healthcheck, ImageOptions, StringMap
 from dray.names import ClusterId, TaskId
+from dray.node.runtime.core.usage import ContainerUsage
 from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
 from dray.node.runtime.docker.client import (
     CONCURRENT_CALLS_MAX,
@@ -89,15 +89,9 @@ from dray.node.runtime.docker.images import (
     tag_image,
 )
 from dray.node.runtime.docker.log_rotation import LogDefaults, is_log_rotated
-from dray.node.runtime.docker.pull import (
-    STALL_TIMEOUT_S,
-    ImagePuller,
-    NodeLoginReader,
-    find_image,
-    resolve_image,
-    retry_with_node_login,
-)
+from dray.node.runtime.docker.pull import STALL_TIMEOUT_S, ImagePuller, NodeLoginReader, find_image
 from dray.node.runtime.docker.reconnection import reconnect_network
+from dray.node.runtime.docker.registry import RegistryClient
 from dray.node.runtime.docker.stops import was_stopped
 from dray.node.runtime.docker.storage import (
     MountLister,
@@ -114,7 +108,6 @@ from dray.node.runtime.interface import (
     ContainerMounts,
     ContainerRequest,
     ContainerState,
-    ContainerUsage,
     CreateResult,
     EngineInfo,
     ExecRequest,
@@ -178,6 +171,7 @@ class DockerRuntime:
         pull_silence_max_s: float = STALL_TIMEOUT_S,
         own_login: NodeLoginReader | None = None,
         default_pids: int = DEFAULT_PIDS_MIN,
+        reaches_registries: bool = False,
     ) -> None:
         """Set the engine's socket; nothing is sent yet.
 
@@ -186,6 +180,7 @@ class DockerRuntime:
             pull_silence_max_s: Seconds without data from a registry after which a pull is refused.
             own_login: Tried when a registry refuses a project's credentials; None: nothing is.
             default_pids: The process limit of a container that sets none.
+            reaches_registries: This process is in the engine's network, and may ask them itself.
         """
         self._default_pids = default_pids
         self._client = EngineClient(socket_path, answer_timeout_s=answer_timeout_s)
@@ -207,10 +202,13 @@ class DockerRuntime:
         self.make_way: Callable[[str], Awaitable[None]] = lambda _: asyncio.sleep(0)
         self._unstarted_container_ids: set[str] = set()  # created here and not started yet
         self._event_hub = EventHub(self._open_events, asyncio.sleep, self._inspect_cache)
+        registries = RegistryClient(self._client) if reaches_registries else None
         self._puller = ImagePuller(
-            self._client, silence_max_s=pull_silence_max_s, own_login=own_login
+            self._client,
+            silence_max_s=pull_silence_max_s,
+            own_login=own_login,
+            registries=registries,
         )
-        self._read_node_login = own_login
 
     async def info(self) -> EngineInfo:
         """Return the engine's description of itself."""
@@ -722,9 +720,13 @@ class DockerRuntime:
         with_node_login: bool = True,
     ) -> str | Refused:
         """Return the digest that a registry has for a reference; of its index, if it has one."""
-        request = partial(resolve_image, self._client, reference)
-        node_login = self._read_node_login if with_node_login else None
-        return await retry_with_node_login(request, reference, credentials, node_login)
+        return await self._puller.resolve(reference, credentials, with_node_login=with_node_login)
+
+    async def fetch_registry_layers(
+        self, image: ImageOptions, login: RegistryCredentials | None, with_node_login: bool = True
+    ) -> tuple[str, ...] | Refused:
+        """Return the layers that an image has in its registry, without pulling it."""
+        return await self._puller.fetch_layers(image, login, with_node_login=with_node_login)
 
     def save_image(self, image_id: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Read an image as an archive without tags; raises `NotFound` if it is missing."""

@@ -24,6 +24,7 @@ from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_
 from dray.node.runtime.docker.core.answers import EngineJson, extract_stream_error, parse_rfc3339_ns
 from dray.node.runtime.docker.core.errors import classify_pull_error
 from dray.node.runtime.docker.http import EngineStream
+from dray.node.runtime.docker.registry import RegistryClient
 from dray.node.runtime.interface import (
     PullProgress,
     PullResult,
@@ -67,9 +68,15 @@ async def find_image(client: EngineClient, reference: str) -> EngineJson | None:
 
 
 async def resolve_image(
-    client: EngineClient, reference: str, credentials: RegistryCredentials | None
+    client: EngineClient,
+    registries: RegistryClient | None,
+    reference: str,
+    credentials: RegistryCredentials | None,
 ) -> str | Refused:
-    """Return the digest that a registry has for a reference; see `Runtime.resolve_image`."""
+    """Return the digest that a registry has for a reference; see `Runtime.resolve_image`.
+
+    The engine downloads the manifest, so it is asked last. It has the final word on a failure.
+    """
     name, tag = split_name_and_tag(reference)
     target = f"{name}@{tag}" if "@" in reference else f"{name}:{tag}"
     path, headers = (
@@ -77,13 +84,15 @@ async def resolve_image(
         build_auth_header(credentials, reference),
     )
     try:
-        async with (
-            asyncio.timeout(RESOLVE_TIMEOUT_S),
-            client.stream("GET", path, headers=headers, answer_timeout_s=STALL_TIMEOUT_S) as stream,
-        ):
-            if stream.status >= 400:
-                return classify_pull_error(stream.status, await stream.read_error_message())
-            body = await stream.read_exactly(_DESCRIPTOR_BYTES_MAX)
+        async with asyncio.timeout(RESOLVE_TIMEOUT_S):
+            direct = await registries.resolve(reference, credentials) if registries else None
+            if isinstance(direct, str):
+                return direct
+            request = client.stream("GET", path, headers=headers, answer_timeout_s=STALL_TIMEOUT_S)
+            async with request as stream:
+                if stream.status >= 400:
+                    return classify_pull_error(stream.status, await stream.read_error_message())
+                body = await stream.read_exactly(_DESCRIPTOR_BYTES_MAX)
     except DeadlineExceeded, TimeoutError:  # the result says so
         text = f"the registry sent nothing for {RESOLVE_TIMEOUT_S:g} s"
         return Refused(RefusalKind.REGISTRY_UNREACHABLE, text, retryable=True)
@@ -172,7 +181,9 @@ class ImagePuller:
         *,
         silence_max_s: float,
         own_login: NodeLoginReader | None = None,
+        registries: RegistryClient | None = None,
     ) -> None:
+        self._registries = registries
         self._read_node_login = own_login
         self._client = client
         self._stall_timeout_s = silence_max_s
@@ -211,6 +222,24 @@ class ImagePuller:
                 flight.listeners.remove(progress)
             if flight.waiter_count == 0:
                 await self._cancel_shared_pull(key, flight)
+
+    async def resolve(
+        self, reference: str, credentials: RegistryCredentials | None, *, with_node_login: bool
+    ) -> str | Refused:
+        """Return the digest of a reference; see `Runtime.resolve_image`."""
+        request = partial(resolve_image, self._client, self._registries, reference)
+        node_login = self._read_node_login if with_node_login else None
+        return await retry_with_node_login(request, reference, credentials, node_login)
+
+    async def fetch_layers(
+        self, image: ImageOptions, credentials: RegistryCredentials | None, *, with_node_login: bool
+    ) -> tuple[str, ...] | Refused:
+        """Return the layers of an image in its registry; see `Runtime.fetch_registry_layers`."""
+        if self._registries is None:
+            return Refused(RefusalKind.REGISTRY_UNREACHABLE, "only the engine reaches registries")
+        request = partial(self._registries.fetch_layers, image.reference, image.platform)
+        node_login = self._read_node_login if with_node_login else None
+        return await retry_with_node_login(request, image.reference, credentials, node_login)
 
     async def close(self) -> None:
         """Cancel all pulls; their callers get `Unavailable`."""
@@ -265,7 +294,7 @@ class ImagePuller:
     ) -> Refused | None:
         """Pull by digest, which moves no tag that others use, and tag the result."""
         # Also for a digest: a pull may find its manifest in the cache, and not ask the registry.
-        digest = await resolve_image(self._client, image.reference, credentials)
+        digest = await resolve_image(self._client, self._registries, image.reference, credentials)
         if isinstance(digest, Refused):
             return digest
         pinned = replace(image, reference=f"{split_name_and_tag(image.reference)[0]}@{digest}")

@@ -29,6 +29,7 @@ from dray.model import (
 )
 from dray.names import ClusterId, TaskId
 from dray.node.runtime.core.exits import SIGNAL_EXIT_CODE_BASE, signal_number
+from dray.node.runtime.core.usage import ContainerUsage
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
@@ -42,7 +43,6 @@ from dray.node.runtime.interface import (
     ContainerMounts,
     ContainerRequest,
     ContainerState,
-    ContainerUsage,
     CreateResult,
     EngineInfo,
     ExecRequest,
@@ -496,6 +496,13 @@ class FakeRuntime:
         if tagged in (await self._get_engine()).registry and digest in ("", image_digest(tagged)):
             return image_digest(tagged)
         return Refused(RefusalKind.IMAGE_NOT_FOUND, f"manifest for {reference} not found")
+
+    async def fetch_registry_layers(
+        self, image: ImageOptions, login: RegistryCredentials | None, with_node_login: bool = True
+    ) -> tuple[str, ...] | Refused:
+        """Return the one layer that an image has in its registry."""
+        digest = await self.resolve_image(image.reference, login)
+        return digest if isinstance(digest, Refused) else (digest,)
 
     @contextlib.asynccontextmanager
     async def save_image(self, image_id: str) -> AsyncIterator[AsyncIterator[bytes]]:

@@ -11,11 +11,11 @@ from dray.cluster.compose_names import LABEL_CHOSEN_NAME
 from dray.cluster.node_attributes import architecture_of
 from dray.model import Health, Healthcheck, HealthcheckKind, ResourceLimits, StringMap, string_map
 from dray.node.runtime.core.exits import describe_check_failure
+from dray.node.runtime.core.usage import ContainerUsage
 from dray.node.runtime.docker.core.create_request import LABEL_TASK_VOLUMES, identity_from_labels
 from dray.node.runtime.interface import (
     Container,
     ContainerState,
-    ContainerUsage,
     EngineInfo,
     MountedVolume,
     RuntimeEvent,
