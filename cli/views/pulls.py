@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_timestamp
+from dray.deploy.images.pull_results import PullStatus
 
 if TYPE_CHECKING:
+    from dray.deploy.images.base_images import BaseImage
     from dray.deploy.images.pull_results import PullResult
     from dray.views import RegistryLogin
 
@@ -18,24 +20,21 @@ _DIGEST_DIGITS: Final = 12  # as Docker shows ids
 
 @dataclass(frozen=True, slots=True)
 class PullView:
-    """What a pull has found for each service."""
+    """What a pull has found for each service, and for the base images of builds, by service."""
 
     results: Sequence[PullResult]
+    bases: Mapping[str, BaseImage] = field(default_factory=dict)
 
     def table(self) -> Table:
-        """Return one row per service."""
-        rows = tuple(
-            (
-                result.service,
-                result.image.partition("@")[0],
-                result.current_digest.partition(":")[2][:_DIGEST_DIGITS],
-                result.newest_digest.partition(":")[2][:_DIGEST_DIGITS],
-                ": ".join(filter(None, (result.status.value, result.reason))),
-            )
-            for result in self.results
-        )
+        """Return one row per service, and below it one for its base."""
+        rows = []
+        for result in self.results:
+            rows.append(_format_row(result.service, result, result.current_digest))
+            if base := self.bases.get(result.service):
+                current = base.newest_digest if base.status is PullStatus.CURRENT else ""
+                rows.append(_format_row(f"{result.service} (base)", base, current))
         columns = ("SERVICE", "IMAGE", "CURRENT", "NEWEST", "STATUS")
-        return Table(columns, rows, has_notes_column=True, empty_text="no services")
+        return Table(columns, tuple(rows), has_notes_column=True, empty_text="no services")
 
     def to_json(self) -> object:
         """Return one object per service; its keys are stable across versions."""
@@ -47,9 +46,33 @@ class PullView:
                 "current_digest": result.current_digest or None,
                 "newest_digest": result.newest_digest or None,
                 "reason": result.reason or None,
+                **_describe_base(self.bases.get(result.service)),
             }
             for result in self.results
         ]
+
+
+def _format_row(name: str, found: PullResult | BaseImage, current_digest: str) -> tuple[str, ...]:
+    return (
+        name,
+        found.image.partition("@")[0],
+        current_digest.partition(":")[2][:_DIGEST_DIGITS],
+        found.newest_digest.partition(":")[2][:_DIGEST_DIGITS],
+        ": ".join(filter(None, (found.status.value, found.reason))),
+    )
+
+
+def _describe_base(base: BaseImage | None) -> dict[str, object]:
+    if base is None:
+        return {}
+    return {
+        "base": {
+            "image": base.image,
+            "status": base.status.value,
+            "newest_digest": base.newest_digest or None,
+            "reason": base.reason or None,
+        }
+    }
 
 
 @dataclass(frozen=True, slots=True)

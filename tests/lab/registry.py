@@ -2,6 +2,7 @@
 
 import ctypes
 import http.client
+import re
 import secrets
 import shutil
 from pathlib import Path
@@ -112,7 +113,7 @@ class Registry:
     def _config(self) -> str:
         lines = [
             "version: 0.1",
-            "log: {level: warn, accesslog: {disabled: true}}",
+            "log: {level: warn}",
             f"storage: {{filesystem: {{rootdirectory: {self.directory / 'images'}}}}}",
             f"http: {{addr: '{self.address}', secret: {secrets.token_hex(16)}}}",
         ]
@@ -158,6 +159,11 @@ class Registry:
         """Pull an image of this registry by its name here; return its image id."""
         reference = self.reference(image)
         return str(client.images.pull(reference, auth_config=self.auth_config or None).id)
+
+    def count_manifest_downloads(self) -> int:
+        """Return how many requests so far Docker Hub would have counted against its limit."""
+        log = (self.directory / "registry.log").read_text()
+        return len(re.findall(r'"GET /v2/\S+/manifests/\S+ HTTP/\S+" 200', log))
 
     def stop(self) -> None:
         """End it; its images stay in its directory."""

@@ -10,7 +10,7 @@ import posixpath
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from dray.compose import Build
 from dray.images import full_name
@@ -19,6 +19,8 @@ DOCKERFILE_BYTES_MAX: Final = 1_048_576  # what follows is not searched for base
 _CONTINUATION_PATTERN: Final = re.compile(r"\\[ \t]*\r?\n")
 _VARIABLE_PATTERN: Final = re.compile(r"\$(?:(\w+)|\{(\w+)(?::?-([^}]*))?\})")
 _FROM_FLAG_PATTERN: Final = re.compile(r"(?:^--from=|^--mount=(?:.*,)?from=)([^,]+)")
+_HEREDOC_PATTERN: Final = re.compile(r"""<<-?["']?([A-Za-z_]\w*)["']?""")
+_IMAGE_CONTEXT_PREFIX: Final = "docker-image://"
 
 
 def read_dockerfile(path: str) -> str:
@@ -39,20 +41,8 @@ def link_builds(
     builders = {full_name(build.image): build.service for build in builds}
     linked = []
     for build in builds:
-        options: Mapping[str, Any] = build.options
-        path = posixpath.join(
-            options.get("context") or ".", options.get("dockerfile") or "Dockerfile"
-        )
-        given = options.get("args") or {}
-        arguments = {name: environment[name] for name in given if name in environment}
-        arguments |= {name: str(value) for name, value in given.items() if value is not None}
-        contexts = options.get("additional_contexts") or {}
-        named = list_base_images(options.get("dockerfile_inline") or read(path), arguments)
-        images = [
-            *(image for image in named if image not in contexts),
-            *(str(c).partition("docker-image://")[2] for c in contexts.values()),
-        ]
-        bases = {builders.get(full_name(image), "") for image in images if image}
+        images = list_bases_of(build, read, environment)
+        bases = {builders.get(full_name(image), "") for image in images}
         bases.update(list_context_services(build))
         linked.append(replace(build, bases=tuple(sorted(bases - {"", build.service}))))
     return tuple(linked)
@@ -65,31 +55,94 @@ def list_context_services(build: Build) -> list[str]:
     return [name for kind, _, name in parts if kind == "service"]
 
 
-def list_base_images(dockerfile: str, arguments: Mapping[str, str]) -> Iterator[str]:
-    """Yield the images that a Dockerfile starts, copies or mounts from."""
+def list_bases_of(
+    build: Build,
+    read: Callable[[str], str] = read_dockerfile,
+    environment: Mapping[str, str] | None = None,
+) -> list[str]:
+    """Return the images that a build starts, copies or mounts from; blocks."""
+    contexts: Any = build.options.get("additional_contexts") or {}
+    inputs = _read_inputs(build, read, environment or {})
+    named = (image for image in list_base_images(*inputs) if image not in contexts)
+    given = (str(context).partition(_IMAGE_CONTEXT_PREFIX)[2] for context in contexts.values())
+    return [image for image in (*named, *given) if image not in ("", "scratch")]
+
+
+def find_final_base(build: Build, builds: Sequence[Build]) -> str:
+    """Return the image whose layers a build's result begins with; empty: none is known. Blocks.
+
+    If another of the builds makes that image, the base is that build's.
+    """
+    stages = list(_parse_dockerfile(*_read_inputs(build, read_dockerfile, {})))
+    target = str(build.options.get("target") or "").lower()
+    chosen = [item for item in stages if item.stage is not None and target in ("", item.stage)]
+    base = chosen[-1].image if chosen else ""
+    contexts: Any = build.options.get("additional_contexts") or {}
+    context = str(contexts.get(base, _IMAGE_CONTEXT_PREFIX + base))
+    base = context.partition(_IMAGE_CONTEXT_PREFIX)[2]
+    others = [other for other in builds if other.service != build.service]
+    for other in others:
+        if context == f"service:{other.service}" or full_name(base) == full_name(other.image):
+            return find_final_base(other, others)
+    return "" if base == "scratch" else base
+
+
+def _read_inputs(
+    build: Build, read: Callable[[str], str], environment: Mapping[str, str]
+) -> tuple[str, dict[str, str]]:
+    """Return a build's Dockerfile and arguments."""
+    options: Mapping[str, Any] = build.options
+    path = posixpath.join(options.get("context") or ".", options.get("dockerfile") or "Dockerfile")
+    given = options.get("args") or {}
+    arguments = {name: environment[name] for name in given if name in environment}
+    arguments |= {name: str(value) for name, value in given.items() if value is not None}
+    return options.get("dockerfile_inline") or read(path), arguments
+
+
+def list_base_images(dockerfile: str, arguments: Mapping[str, str]) -> list[str]:
+    """Return the images that a Dockerfile starts, copies or mounts from."""
+    return list(dict.fromkeys(item.image for item in _parse_dockerfile(dockerfile, arguments)))
+
+
+class _Source(NamedTuple):
+    """An image, and the stage that begins with it: empty for one without a name, None for none."""
+
+    image: str
+    stage: str | None = None
+
+
+def _parse_dockerfile(dockerfile: str, arguments: Mapping[str, str]) -> Iterator[_Source]:
+    """Yield each use of an image. A stage that builds on another one has the image of that one."""
     variables: dict[str, str] = {}
-    stages: set[str] = set()
+    images_by_stage: dict[str, str] = {}
+    heredoc_ends: list[str] = []
 
     def expand(text: str) -> str:
         return _VARIABLE_PATTERN.sub(
             lambda match: variables.get(match[1] or match[2]) or match[3] or "", text.strip("\"'")
         )
 
+    def resolve(text: str) -> str:
+        return images_by_stage.get(expand(text).lower(), expand(text))
+
     for line in _CONTINUATION_PATTERN.sub("", dockerfile).splitlines():
+        if heredoc_ends:  # a line of Python or SQL may begin with `from` too
+            heredoc_ends = heredoc_ends[line.strip() == heredoc_ends[0] :]
+            continue
         instruction, *words = line.split() or [""]
-        sources = []
         match instruction.upper():
             case "ARG":
                 for name, _, default in (word.partition("=") for word in words):
                     variables.setdefault(name, arguments.get(name, expand(default)))
-            case "FROM":
-                words = [word for word in words if not word.startswith("--")]
-                sources = words[:1]
+            case "FROM" if words := [word for word in words if not word.startswith("--")]:
+                image, stage = resolve(words[0]), "".join(words[2:3]).lower()
+                images_by_stage |= {stage: image} if stage else {}
+                yield _Source(image, stage)
             case "COPY" | "RUN":
-                sources = [match[1] for match in map(_FROM_FLAG_PATTERN.search, words) if match]
-        yield from (image for image in map(expand, sources) if image.lower() not in stages)
-        if instruction.upper() == "FROM":
-            stages.update(name.lower() for name in words[2:3])
+                flags = filter(None, map(_FROM_FLAG_PATTERN.search, words))
+                yield from (_Source(resolve(flag[1])) for flag in flags)
+                heredocs = filter(None, map(_HEREDOC_PATTERN.fullmatch, words))
+                heredoc_ends = [heredoc[1] for heredoc in heredocs]
 
 
 def order_builds_by_dependency(

@@ -46,6 +46,7 @@ from dray.images import names_registry
 from dray.model import NodeCondition, ProjectSpec
 from dray.utils.polling import poll
 from dray.views import Task
+lazy from dray.deploy.images.base_images import pull_base_images
 
 Targets: TypeAlias = Mapping[str, ServiceTargets]  # by service
 
@@ -88,6 +89,8 @@ def build_images(
         present = _drop_foreign_images(output, loaded, present, targets)
         services = cast("dict[str, Any]", loaded.config["services"])
         builds = select_builds(loaded.builds, services, present, is_forced=options.build)
+        if options.build and options.pull == "always":
+            builds = pull_base_images(builds, output)
         run_builds(
             builds, loaded, environment, None if options.quiet_build else output.err, targets
         )

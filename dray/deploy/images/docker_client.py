@@ -117,6 +117,13 @@ def _parse_inspection(reference: str, inspection: dict[str, Any]) -> LocalImage:
     return LocalImage(image_id, digests.get(name, ""), content, layers, architecture, platforms)
 
 
+def is_unknown_to_registry(reference: str) -> bool:
+    """Return whether a registry responds, but shows no such image to a user without a login."""
+    with _open_engine_session(f"look up {reference}") as api:
+        url = f"{api.base_url}/v{api.api_version}/distribution/{reference}/json"
+        return api.get(url, timeout=api.timeout).status_code in (401, 403, 404)
+
+
 def tag_image(image_id: str, reference: str) -> None:
     """Add a tag to a local image.
 
