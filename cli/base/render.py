@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final, TextIO
+lazy import json
 
 from dray.cli.base.settings import OutputFormat
 from dray.cli.base.table_layout import PIPED_OUTPUT_WIDTH, format_for_pipe, format_for_terminal

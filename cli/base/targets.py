@@ -10,14 +10,19 @@ import argparse
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any, cast
 
 from dray.cli.base.arguments import add_compose_load_flags
 from dray.cli.base.context import Context
 from dray.errors import UsageError
-
-if TYPE_CHECKING:
-    from dray.compose.canonical.config import CanonicalProject
+lazy from dray.access.secret_sources import SecretSources
+lazy from dray.cluster.notices import NoticeKind
+lazy from dray.compose.canonical.config import CanonicalProject, read_project
+lazy from dray.compose.canonical.naming import read_name_and_variables
+lazy from dray.compose.types import LoadRequest, SecretScope
+lazy from dray.compose.variables import find_ignored_variables
+lazy from dray.deploy.files import FileSelection, build_load_request
+lazy from dray.files import DiskFiles
 
 
 class NoProjectError(UsageError):
@@ -113,6 +118,8 @@ def parse_replica(text: str, args: argparse.Namespace, context: Context) -> Serv
     """Parse `[PROJECT/]SERVICE[.N]`, where `--index` may give the slot."""
     if not 0 <= args.index < 2**31:
         raise UsageError(f"--index takes the number of a replica, not {args.index}")
+    if "/" not in text:
+        _peek_project_name(args, context)
     return parse_target(f"{text}.{args.index}" if args.index else text, args, context)
 
 
@@ -142,9 +149,28 @@ def resolve_project(args: argparse.Namespace, context: Context) -> str:
     Raises:
         UsageError: None of them names a project.
     """
-    environment = dict(context.settings.environment)
-    name: str = args.project_name or environment.get("COMPOSE_PROJECT_NAME", "")
+    name = _get_given_project(args, context) or getattr(args, "peeked_project", "")
     return name or str(_read_compose_file(args, context).config["name"])
+
+
+def _get_given_project(args: argparse.Namespace, context: Context) -> str:
+    return args.project_name or dict(context.settings.environment).get("COMPOSE_PROJECT_NAME", "")
+
+
+def _peek_project_name(args: argparse.Namespace, context: Context) -> None:
+    """Let `resolve_project` name the project without loading its services, which takes 30 ms.
+
+    If the name is in doubt, the whole load says why.
+    """
+    if _get_given_project(args, context) or is_named_by_file(args):
+        return
+    try:
+        name, variables = read_name_and_variables(*_prepare_load(args, context))
+    except NoProjectError:  # the caller's message is better
+        return
+    ignored = find_ignored_variables(variables, ())
+    if name and not any(problem.kind is NoticeKind.UNKNOWN_VARIABLE for problem in ignored):
+        args.peeked_project = name
 
 
 def project_from_flags(args: argparse.Namespace, context: Context) -> str:
@@ -179,7 +205,7 @@ def list_compose_file_services(context: Context) -> list[str]:
         UsageError: There is none, or it has errors.
     """
     args = argparse.Namespace(files=None, project_directory=None, env_files=None)
-    return sorted(_load_canonical(args, dict(context.settings.environment)).config["services"])
+    return sorted(_load_canonical(args, context).config["services"])
 
 
 def read_variables(args: argparse.Namespace, context: Context) -> Mapping[str, str]:
@@ -192,7 +218,7 @@ def read_variables(args: argparse.Namespace, context: Context) -> Mapping[str, s
 
 def find_compose_file(args: argparse.Namespace, context: Context) -> CanonicalProject | None:
     """Return the Compose file if it has named the project or `-f` names it, and it is valid."""
-    if "canonical" not in args and (not args.files or "-" in args.files):
+    if not is_named_by_file(args) and (not args.files or "-" in args.files):
         return None
     try:
         return _read_compose_file(args, context)
@@ -205,6 +231,18 @@ def get_declared_services(args: argparse.Namespace) -> Mapping[str, Any]:
     return args.canonical.config["services"] if "canonical" in args else {}
 
 
+def is_named_by_file(args: argparse.Namespace) -> bool:
+    """Return whether the Compose file has named the project."""
+    return "canonical" in args or "peeked_project" in args
+
+
+def load_declared_services(args: argparse.Namespace, context: Context) -> Mapping[str, Any]:
+    """Return what `get_declared_services` does, also after `parse_replica`; blocks."""
+    if is_named_by_file(args):
+        find_compose_file(args, context)
+    return get_declared_services(args)
+
+
 def are_declared(services: Sequence[str], args: argparse.Namespace) -> bool:
     """Return whether the Compose file named the project, and has these services."""
     declared = get_declared_services(args)
@@ -213,10 +251,8 @@ def are_declared(services: Sequence[str], args: argparse.Namespace) -> bool:
 
 def _read_compose_file(args: argparse.Namespace, context: Context) -> CanonicalProject:
     """Load the selected Compose file, once per command."""
-    from dray.cluster.notices import NoticeKind
-
     if "canonical" not in args:
-        args.canonical = _load_canonical(args, dict(context.settings.environment))
+        args.canonical = _load_canonical(args, context)
         for problem in args.canonical.warnings:
             # Such a variable may have been meant to choose the project.
             if problem.kind is NoticeKind.UNKNOWN_VARIABLE:
@@ -225,17 +261,13 @@ def _read_compose_file(args: argparse.Namespace, context: Context) -> CanonicalP
     return canonical
 
 
-def _load_canonical(args: argparse.Namespace, environment: dict[str, str]) -> CanonicalProject:
-    from dray.access.secret_sources import SecretSources
-    from dray.compose.canonical.config import read_project
-    from dray.compose.types import SecretScope
-    from dray.deploy.files import (
-        FileSelection,
-        build_load_request,  # brings the loader of Compose files: 30 ms
-    )
-    from dray.files import DiskFiles
-
-    files = DiskFiles()
+def _prepare_load(
+    args: argparse.Namespace, context: Context
+) -> tuple[LoadRequest, DiskFiles, SecretSources]:
+    """Return the loader's arguments; the same ones each time, as a pipe can be read only once."""
+    if "load_arguments" in args:
+        return cast("tuple[LoadRequest, DiskFiles, SecretSources]", args.load_arguments)
+    environment, files = dict(context.settings.environment), DiskFiles()
     sources = SecretSources.for_inspection(environment)
     selection = FileSelection(
         args.files or (),
@@ -253,6 +285,12 @@ def _load_canonical(args: argparse.Namespace, environment: dict[str, str]) -> Ca
             hint="name it with -p PROJECT, or write PROJECT/SERVICE",
         ) from error
     request = replace(request, secret_scope=SecretScope.INTERPOLATION)
+    args.load_arguments = request, files, sources
+    return request, files, sources
+
+
+def _load_canonical(args: argparse.Namespace, context: Context) -> CanonicalProject:
+    request, files, sources = _prepare_load(args, context)
     canonical = read_project(request, files, sources).canonical
     if canonical is None:
         raise UsageError(

@@ -20,15 +20,16 @@ from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import (
     add_index_flag,
     add_project_flags,
-    are_declared,
     get_declared_services,
+    is_named_by_file,
+    load_declared_services,
     parse_replica,
     read_variables,
     resolve_project,
 )
-from dray.cli.workflows.services.selection import fetch_services, list_pre_start_steps
 from dray.errors import DrayError, NotFound, UsageError
 from dray.utils.terminal_text import get_raw_stream
+lazy from dray.cli.workflows.services.selection import fetch_services, list_pre_start_steps
 
 if TYPE_CHECKING:
     from dray.views import LogLine, LogQuery, RouteStatus, StreamLogsResponse
@@ -136,7 +137,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     except NotFound:
         if reports_as_compose(args) and not query.services:
             return ExitCode.CONVERGED
-        if len(query.services) > 1 or query.has_filter or not are_declared(query.services, args):
+        declared = load_declared_services(args, context)
+        is_declared = declared and declared.keys() >= set(query.services)
+        if len(query.services) > 1 or query.has_filter or not is_declared:
             raise
         return ExitCode.CONVERGED  # not deployed yet
 
@@ -154,10 +157,11 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
     )
     has_defaults = not (args.tail or args.since is not None or query.follow or query.has_filter)
     line_counts: Counter[tuple[object, str]] = Counter()  # by slot and task
-    declared = get_declared_services(args)
-    stream = _LogStream(context, outlasts_stop=not (declared or reports_as_compose(args)))
+    stream = _LogStream(
+        context, outlasts_stop=not (is_named_by_file(args) or reports_as_compose(args))
+    )
     async with contextlib.aclosing(stream.read(query)) as received:
-        batches = received if query.previous else _drop_one_offs(received, context, query, declared)
+        batches = received if query.previous else _drop_one_offs(received, context, query, args)
         if reports_as_compose(args) and not (query.previous or query.revision):
             batches = _drop_replaced(batches, context, query.project, names)
         async for lines in batches:
@@ -177,18 +181,22 @@ async def _drop_one_offs(
     batches: AsyncIterator[tuple[LogLine, ...]],
     context: Context,
     query: LogQuery,
-    declared: Collection[str],
+    args: argparse.Namespace,
 ) -> AsyncIterator[tuple[LogLine, ...]]:
     """Yield the lines, except those of one-off runs that the query does not name."""
+    import asyncio
+
     from dray.cli.base.connection import open_client
     from dray.cli.workflows.services.one_offs import is_one_off
     from dray.names import job_of_run
 
     deployed, is_announced = None, False
+    declared: Collection[str] = ()
     async for lines in batches:
         names = {line.slot.service for line in lines if line.slot}.difference(query.services)
         runs = set(filter(job_of_run, names))
         if runs and deployed is None:
+            declared = await asyncio.to_thread(load_declared_services, args, context)
             with contextlib.suppress(DrayError):  # then no line is left out
                 async with open_client(context) as client:
                     deployed = await fetch_services(client, query.project)

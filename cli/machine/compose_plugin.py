@@ -107,7 +107,7 @@ def find_project(
 
 def _read_project(flags: argparse.Namespace, environment: Mapping[str, str]) -> tuple[str, str]:
     """Return the project's name and directory; each is empty if it is unknown."""
-    from dray.compose.canonical.config import read_project_name
+    from dray.compose.canonical.naming import read_name_and_variables
     from dray.deploy.files import FileSelection, build_load_request
     from dray.errors import DrayError
     from dray.files import DiskFiles
@@ -121,7 +121,7 @@ def _read_project(flags: argparse.Namespace, environment: Mapping[str, str]) -> 
     except DrayError:  # the program that gets the command reports it
         return "", flags.project_directory or os.path.dirname(next(iter(flags.file), ""))
     directory = request.project_directory or os.path.dirname(request.files[0])
-    return read_project_name(request, files), directory
+    return read_name_and_variables(request, files)[0], directory
 
 
 def _make_rereadable(path: str) -> None:

@@ -6,11 +6,11 @@ import datetime
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from dray.units import format_size
 from dray.views.text import (
     CRASH_LOOP_LABEL,
     enum_name,
 )
+lazy from dray.units import format_size
 
 if TYPE_CHECKING:
     from dray.model import NodeCapacity, NodeCondition, NodeUsage, PublishedPort

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 from typing import Final
-from urllib.parse import quote, unquote
+lazy from urllib.parse import quote, unquote
 
 SCHEDULER_TLS_SERVER_NAME: Final = "scheduler.dray.internal"
 """Host name in every scheduler certificate; clients verify it whatever address they dial."""

@@ -15,7 +15,6 @@ _REPORT_S: Final = 10.0
 _DAEMON_LOGS_S: Final = 50.0
 _PREDICTION_S: Final = 60.0
 _DRAIN_CHECK_S: Final = 10.0
-_DEFAULT_TARGET: Final = views.AlertTarget()
 
 
 class AlertCalls(UnaryCalls):
@@ -60,14 +59,16 @@ class AlertCalls(UnaryCalls):
     async def set_alert_target(
         self,
         url: str,
-        target: views.AlertTarget = _DEFAULT_TARGET,
+        target: views.AlertTarget | None = None,
         write: Write = DEFAULT_WRITE,
         *,
         replace: bool = False,
     ) -> views.SetAlertTargetResponse:
         """Add a URL that is notified of problems; `target` has its name and options."""
         request = cluster_pb2.SetAlertTargetRequest(
-            target=to_proto(target, cluster_pb2.AlertTarget), url=url, replace=replace
+            target=to_proto(target or views.AlertTarget(), cluster_pb2.AlertTarget),
+            url=url,
+            replace=replace,
         )
         return await self._call_write(
             request, write, views.SetAlertTargetResponse, extra_s=_APPRISE_LOAD_S

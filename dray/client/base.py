@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import secrets
 from collections.abc import Sequence
 from types import TracebackType
 from typing import Self
@@ -58,11 +57,11 @@ class ClientCore:
             FailedPrecondition: Plain text to another host without `insecure`.
         """
         self.clock = clock or SystemClock()
-        self.rng = rng or random.Random(secrets.randbits(64))
+        self.rng = rng or random.Random()
         self.channels = Channels(
             hosts, tls, insecure=insecure, clock=self.clock, rng=self.rng, limits=limits
         )
-        self.ids = RandomIds(secrets.randbits)
+        self.ids = RandomIds(random.SystemRandom().getrandbits)
         self.cluster_id: ClusterId | None = None
         self.scheduler_addresses: tuple[str, ...] = ()  # as of the last response
         self.public_addresses: tuple[str, ...] = ()  # likewise

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.model import IngressRoute
+lazy from dray.model import IngressRoute
 
 _LOCK_NAME: Final = ":"
 _LOCK: Final = (_LOCK_NAME, "$2a$04$" + "." * 53)  # a well-formed bcrypt hash of no known password

@@ -19,7 +19,6 @@ from dray.compose.parse.dotenv import (
 )
 from dray.compose.parse.interpolate import VariableLookup, interpolate_tree
 from dray.compose.parse.redaction import Redactor
-from dray.compose.parse.sops import is_encrypted
 from dray.compose.parse.tree import (
     LoadAborted,
     MarkedDict,
@@ -46,6 +45,7 @@ from dray.compose.types import (
     SecretScope,
 )
 from dray.errors import DrayError
+lazy from dray.compose.parse.sops import is_encrypted
 
 # What "~" means without a HOME variable: Debian's home of users that have none. Never a directory
 # named "~" in the project.

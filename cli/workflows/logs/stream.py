@@ -12,22 +12,14 @@ from dray.clock import SystemClock
 from dray.errors import DrayError, NotFound, Unavailable
 from dray.names import job_of_run
 from dray.utils.timeouts import cancel_and_wait
-from dray.views import (
-    LogNotice,
-    LogPositions,
-    LogQuery,
-    RolloutState,
-    Service,
-    SlotState,
-    StreamLogsResponse,
-)
+from dray.views import LogNotice, LogPositions, LogQuery, StreamLogsResponse
+lazy from dray.views import RolloutState, Service, SlotState  # only for `--follow`
 
 if TYPE_CHECKING:
     from dray.client import Client
 
 IDLE_CHECK_INTERVAL_S = 1.0  # without a line, before asking whether the containers have exited
 RETRY_INTERVAL_S = 1.0  # after a scheduler was lost
-_UPDATING_STATES = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 
 
 async def stream_logs_with_resume(
@@ -134,7 +126,8 @@ async def _find_end_of_services(
     services = (await client.list_services(query.project)).services
     followed = [service for service in services if _is_followed(query, service.record.spec.name)]
     rollouts = {service.rollout.state for service in followed if service.rollout}
-    if not all(map(has_exited, followed)) or rollouts & _UPDATING_STATES:
+    is_updating = rollouts & {RolloutState.RUNNING, RolloutState.ROLLING_BACK}
+    if is_updating or not all(map(has_exited, followed)):
         return None
     is_stopped = not followed or any(service.record.spec.is_stopped for service in followed)
     return "stopped" if is_stopped else "exited"

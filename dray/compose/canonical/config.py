@@ -11,13 +11,13 @@ from typing import Any, Final
 
 from dray.cluster.notices import NoticeKind
 from dray.compose.canonical.contents import find_mounted_entries, read_configs_and_secrets
-from dray.compose.canonical.implied import fill_implied_values, normalise_project_name
+from dray.compose.canonical.implied import fill_implied_values
+from dray.compose.canonical.naming import load_environment, resolve_project_name
 from dray.compose.canonical.shape import convert_to_canonical_types
 from dray.compose.canonical.short_syntax import seccomp_profile_path
 from dray.compose.checks.references import check_project_references, drop_unmeetable_dependencies
 from dray.compose.merge.files import LoadContext, load_merged_tree
 from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX
-from dray.compose.parse.interpolate import InterpolationError, substitute_variables
 from dray.compose.parse.redaction import Redactor
 from dray.compose.parse.tree import (
     LoadAborted,
@@ -30,7 +30,7 @@ from dray.compose.parse.tree import (
     mark_at,
 )
 from dray.compose.schema.near_misses import find_near_misses
-from dray.compose.session import FILES_MAX, LoadSession, MalformedEnvFallback
+from dray.compose.session import FILES_MAX, LoadSession
 from dray.compose.types import (
     PROBLEMS_MAX,
     SERVICE_COMPLETED_CONDITION,
@@ -42,8 +42,6 @@ from dray.compose.types import (
     SecretResolver,
 )
 from dray.compose.variables import find_ignored_variables
-
-_FALLBACK_PROJECT_NAME: Final = "project"  # placeholder while the project's name is invalid
 
 # Of the env and label files of all services, each as often as a service names it.
 ENV_LINES_MAX: Final = 1_000_000
@@ -146,17 +144,6 @@ def read_project(
     return ReadResult(canonical, session.problems, session.redactor)
 
 
-def read_project_name(request: LoadRequest, files: FileSystem) -> str:
-    """Return a project's name without loading the project; empty: it cannot be read."""
-    session = LoadSession(request, files, None)
-    directory = request.project_directory or posixpath.dirname(request.files[0])
-    try:
-        name = _resolve_project_name(session, directory, _load_environment(session, directory))
-    except LoadAborted:
-        return ""
-    return "" if session.problems else name
-
-
 def read_service_names(request: LoadRequest, files: FileSystem) -> set[str] | None:
     """Return the services that the files mention, without loading them; None: that is unknown."""
     session = LoadSession(request, files, None)
@@ -178,8 +165,8 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         problems.add(None, "", "no Compose file was given", "pass one with -f")
         raise LoadAborted
     directory = request.project_directory or posixpath.dirname(request.files[0])
-    environment = _load_environment(session, directory)
-    session.project_name = environment["COMPOSE_PROJECT_NAME"] = _resolve_project_name(
+    environment = load_environment(session, directory)
+    session.project_name = environment["COMPOSE_PROJECT_NAME"] = resolve_project_name(
         session, directory, environment
     )
     tree = load_merged_tree(session, list(request.files), LoadContext(directory, environment))
@@ -284,60 +271,6 @@ def _unset_variable_warning(name: str, mark: SourceMark | None) -> Problem:
         "set it, or write $$ for a dollar sign",
         NoticeKind.UNSET_VARIABLE,
     )
-
-
-def _load_environment(
-    session: LoadSession, directory: str
-) -> dict[str, str] | MalformedEnvFallback:
-    """Return the variables: those of the request, and those that env files add."""
-    request = session.request
-    given = dict(request.environment)
-    default = posixpath.join(directory, ".env")
-    if request.env_files is not None:
-        return session.with_env_files(given, list(request.env_files), None, "env file")
-    return session.with_default_env_file(given, default) if session.is_file(default) else given
-
-
-def _resolve_project_name(
-    session: LoadSession, directory: str, environment: Mapping[str, str]
-) -> str:
-    request, problems = session.request, session.problems
-    given = request.project_name or environment.get("COMPOSE_PROJECT_NAME")
-    if given:
-        if normalise_project_name(given) != given:
-            nearest = normalise_project_name(given)
-            hint = f"use {nearest!r}" if nearest else ""
-            message = (
-                f"{given[:80]!r} is not a project name: use only a-z, 0-9, - and _, "
-                "and start with a letter or digit"
-            )
-            problems.add(None, "name", message, hint)
-            return nearest or _FALLBACK_PROJECT_NAME
-        return given
-    declared, mark = _find_declared_project_name(session)
-    if declared and request.interpolate:
-        try:
-            declared = substitute_variables(declared, environment.get)
-        except InterpolationError as error:
-            problems.add(mark, ("name",), error.message, error.hint)
-            return _FALLBACK_PROJECT_NAME
-    session.is_named_by_directory = not declared
-    entered = request.directory_link or directory
-    name = normalise_project_name(declared or posixpath.basename(entered.rstrip("/")))
-    if not name:
-        problems.add(mark, "name", "the project has no name", "set one with --project-name")
-        return _FALLBACK_PROJECT_NAME
-    return name
-
-
-def _find_declared_project_name(session: LoadSession) -> tuple[str, SourceMark | None]:
-    project_name, mark = "", None
-    for path in session.request.files:
-        for document in session.peek_documents(path, None, ""):
-            name = document.root.get("name") if isinstance(document.root, MarkedDict) else None
-            if isinstance(name, str) and name:
-                project_name, mark = name, document.root.get_mark("name")
-    return project_name, mark
 
 
 def _apply_profiles(

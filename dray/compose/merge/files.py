@@ -29,7 +29,7 @@ from dray.compose.parse.yaml_text import Document
 from dray.compose.schema.structure import check_section, check_structure, describe_value
 from dray.compose.session import LoadSession
 from dray.compose.types import KeyPath
-from dray.model import ONLY_BY_HAND
+lazy from dray.model import ONLY_BY_HAND
 
 INCLUDE_DEPTH_MAX: Final = 20  # files that include one another in a row
 _INCLUDED_SECTIONS: Final = ("services", "volumes", "networks", "secrets", "configs", "models")

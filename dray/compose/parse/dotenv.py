@@ -9,11 +9,11 @@ No message quotes a line: even a malformed name may be a part of a password or a
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable, MutableMapping
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
+lazy import json
 
 from dray.compose.parse.interpolate import (
     InterpolationError,

@@ -7,13 +7,14 @@ turn, `$$` is a dollar sign.
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from dray.compose.parse.tree import MarkedDict, MarkedList, ProblemCollector, SourceMark
-from dray.compose.schema.keys import walk_types
 from dray.compose.types import KeyPath
+lazy from dray.compose.schema.keys import walk_types
 
 VariableLookup = Callable[[str], str | None]
 PositionedVariableLookup = Callable[
@@ -191,6 +192,7 @@ _PARSERS_AND_TYPE_NAMES: Final[Mapping[str, tuple[Callable[[str], object], str]]
 _CastTree = dict[str, Any]
 
 
+@functools.cache
 def _build_cast_tree() -> _CastTree:
     """Return the casts as nested mappings: key, `*` for any key or item, "" for the cast here."""
     root: _CastTree = {}
@@ -201,9 +203,6 @@ def _build_cast_tree() -> _CastTree:
                 node = node.setdefault(part, {})
             node[""] = kind.cast
     return root
-
-
-_CAST_TREE: Final = _build_cast_tree()
 
 
 class _Interpolator:
@@ -282,4 +281,4 @@ def interpolate_tree(
         problems: Collects malformed templates, missing variables and failed casts.
         unset: Collects variables without a value or default, and where they were used first.
     """
-    _Interpolator(lookup, problems, unset).visit(tree, (), _CAST_TREE)
+    _Interpolator(lookup, problems, unset).visit(tree, (), _build_cast_tree())
