@@ -23,7 +23,8 @@ class ImageLookup:
         with_config: Return `ImageInfo.config` too.
         with_platform_check: Set `ImageInfo.problem` if the node has the image, but can neither run
             nor emulate its platform.
-        with_layers: Return `ImageInfo.layers` and `ImageInfo.size_bytes` too.
+        with_layers: Return `ImageInfo.layers` and `ImageInfo.size_bytes` too. From a registry: only
+            the layers, of `platform` or else of the node's platform.
         with_identity: Return `ImageInfo.content_digest` and the ages too.
     """
 

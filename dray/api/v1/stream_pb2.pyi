@@ -791,7 +791,9 @@ class ImageLookup(_message.Message):
     platform.
     """
     with_layers: _builtins.bool
-    """Return `ImageInfo.layers` and `ImageInfo.size_bytes` too."""
+    """Return `ImageInfo.layers` and `ImageInfo.size_bytes` too. From a registry: only the layers, of
+    `platform` or else of the node's platform.
+    """
     with_identity: _builtins.bool
     """Return `ImageInfo.content_digest` and the ages too."""
     @_builtins.property
