@@ -86,7 +86,7 @@ def _load_services(args: argparse.Namespace, context: Context) -> Loaded:
     selection = replace(select_files(args), allow_ignored=True)
     try:
         deployment = Deployment(selection, options, dict(context.settings.environment), context)
-        deployment.notices.report()
+        deployment.report_file_notices()
         # A service may run the image that an unselected one builds.
         return replace(deployment.select_services(), builds=deployment.loaded.builds)
     except UsageError as error:  # an unknown service or a missing file; Compose exits with 1

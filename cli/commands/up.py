@@ -31,8 +31,11 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.foreground.flags import add_attach_flags, check_attach_flags
 from dray.errors import FailedPrecondition, InvalidCompose, UsageError
+lazy from dray.cli.terminal.confirm import ask_yes_no
+lazy from dray.views import ClientStep
 
 if TYPE_CHECKING:
+    from dray.cli.workflows.compose.connection import Connection
     from dray.cli.workflows.file_sync.core import WatchRule
     from dray.cli.workflows.foreground.session import Foreground
     from dray.client import Client
@@ -252,43 +255,43 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         no_compare=args.no_compare,
         quiet_build=args.quiet_build,
         all_notices=args.notes,
+        yes=args.yes,
     )
     environment = dict(context.settings.environment)
-    with Connection(context) as connection:
-        try:
-            deployment = Deployment(select_files(args), options, environment, context)
-            if args.watch:
-                _add_restart_files(deployment)
-            source_change = connection.call(partial(_prepare, context, deployment))
-        except InvalidCompose as error:
-            for problem in error.problems:
-                context.warn(problem)
-            context.warn("nothing was changed")
-            return ExitCode.REFUSED
-        if deployment.may_pause:
-            connection.disconnect()
-        if source_change and not _confirm_source_change(args, context, deployment, source_change):
+    may_ask = sys.stdin.isatty() and context.err.isatty()
+    try:
+        deployment = Deployment(select_files(args), options, environment, context, may_ask=may_ask)
+        if args.watch:
+            _add_restart_files(deployment)
+        with Connection(context) as connection:
+            return _submit(args, context, deployment, connection)
+    except InvalidCompose as error:
+        for problem in error.problems:
+            context.warn(problem)
+        context.warn("nothing was changed")
+        return ExitCode.REFUSED
+
+
+def _submit(
+    args: argparse.Namespace, context: Context, deployment: Deployment, connection: Connection
+) -> int:
+    """Apply the project, and in between build and ask as the cluster needs it."""
+    if deployment.loaded.declared_services and not deployment.loaded.project.services:
+        raise FailedPrecondition(
+            "no service is selected: all have profiles", hint="add --profile NAME"
+        )
+    connection.call(deployment.prepare)
+    apply = partial(_apply, args, context, deployment)
+    while isinstance(status := connection.call(apply), ClientStep):
+        connection.disconnect()
+        if status is ClientStep.BUILD:
+            deployment.build_images()
+        elif ask_yes_no(context, "Replace it?"):
+            deployment.confirm()
+        else:
             context.warn("nothing was changed; `-p NAME` deploys the files as another project")
             return ExitCode.REFUSED
-        if deployment.loaded.declared_services and not deployment.loaded.project.services:
-            raise FailedPrecondition(
-                "no service is selected: all have profiles", hint="add --profile NAME"
-            )
-        deployment.build_images()
-        try:
-            return connection.call(partial(_apply, args, context, deployment))
-        finally:
-            deployment.report_risks()
-
-
-async def _prepare(context: Context, deployment: Deployment, client: Client) -> str:
-    """Run `Deployment.prepare`, and name `dray import compose` before anything is built."""
-    from dray.cli.workflows.takeover.notice import warn_if_compose_runs
-
-    source_change = await deployment.prepare(client)
-    if deployment.is_first:
-        await warn_if_compose_runs(client, context, deployment.loaded.project.name)
-    return source_change
+    return status
 
 
 def _add_restart_files(deployment: Deployment) -> None:
@@ -300,25 +303,6 @@ def _add_restart_files(deployment: Deployment) -> None:
     rules = parse_watch_rules(loaded.config)
     project = with_sync_restart_files(loaded.project, rules, deployment.directory)
     deployment.loaded = replace(loaded, project=project)
-
-
-def _confirm_source_change(
-    args: argparse.Namespace, context: Context, deployment: Deployment, change: str
-) -> bool:
-    """Return whether to replace a project that came from other files.
-
-    Raises:
-        FailedPrecondition: There is no terminal, and nothing says that this is meant.
-    """
-    from dray.cli.terminal.confirm import ask_yes_no
-
-    context.warn(f"warning: {change}")
-    if args.yes or args.dry_run or not deployment.replaces_other_source:
-        return True
-    if sys.stdin.isatty() and context.err.isatty():
-        return ask_yes_no(context, "Replace it?")
-    deployment.refuse_unmeant_replacement()
-    return True
 
 
 async def _renew_volumes(
@@ -339,14 +323,13 @@ async def _prepare_foreground(
 
     foreground = Foreground(client, context, args, deployment.loaded)
     await foreground.prepare()
-    deployment.loaded = foreground.adapt(deployment.loaded)
     return foreground
 
 
 async def _apply(
     args: argparse.Namespace, context: Context, deployment: Deployment, client: Client
-) -> int:
-    """Apply a project, or a part of it, and wait for it."""
+) -> int | ClientStep:
+    """Apply a project, or a part of it, and wait for it; or return the step that comes first."""
     from dray.cli.workflows.wait.pre_stop_failures import HookWatch
 
     project = deployment.loaded.project
@@ -356,13 +339,22 @@ async def _apply(
 
         needs_proxies = await auto_enable.is_awaiting_host_name(client)
     foreground = await _prepare_foreground(args, context, deployment, client)
-    hooks = await HookWatch.begin(client, project.name) if deployment.has_pre_stop else None
+    has_hooks = any(service.task.container.pre_stop for service in project.services)
+    hooks = await HookWatch.begin(client, project.name) if has_hooks else None
     renew = partial(_renew_volumes, client, context, args, project.name)
+
+    def adapt(spec: ProjectSpec) -> ProjectSpec:
+        loaded = replace(deployment.loaded, project=spec)
+        return foreground.adapt(loaded).project if foreground else spec
+
     reply = await deployment.apply(
         client,
-        expects_proxies=needs_proxies,
-        before_write=renew if args.renew_anon_volumes else None,
+        adapt=adapt,
+        enables_ingress=needs_proxies,
+        renew_volumes=renew if args.renew_anon_volumes else None,
     )
+    if isinstance(reply, ClientStep):
+        return reply
     # Imported only now, so that the deployment does not wait for the reporting code.
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.wait.converged import report_changes_and_wait
@@ -381,8 +373,8 @@ async def _apply(
         await print_urls(client, context, project)
         return await foreground.follow(reply.services)
     is_plain = not (args.detach or args.wait or args.watch)
-    if is_plain and deployment.is_first and context.err.isatty():
-        _print_next_commands(context, deployment.notices.count_hidden())
+    if is_plain and deployment.result.is_first and context.err.isatty():
+        _print_next_commands(context, deployment.result.hidden_notices)
     view = ChangesView(project.name, reply.revision, reply.services, project)
     status = await report_changes_and_wait(
         client, context, args, project.name, view, is_release=True

@@ -13,6 +13,7 @@ import itertools
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence, Set
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import grpc
@@ -44,6 +45,8 @@ _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
 _RECENT_RESPONSE_S: Final = 1.0  # a response this young says as much as a new one would
 _HEAD_START_S: Final = 0.25  # of the current scheduler, before the others are connected to
 _CONNECT_POLL_INTERVAL_S: Final = 0.002
+_ASSUMED_THROUGHPUT_BYTES_PER_S: Final = 500_000  # the least; it extends an upload's timeout
+_LONG_ATTEMPTS_MAX: Final = 3
 _CONNECTING: Final = (grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.CONNECTING)
 
 
@@ -144,18 +147,25 @@ class Channels:
         Raises:
             DrayError: The call was refused, or timed out.
         """
+        call_once = partial(self._call_once, method, request, reply_type)
+        return await self._call(call_once, is_write=is_write, extra_s=extra_s)
+
+    async def _call[V](
+        self, call_once: Callable[[float], Awaitable[V]], *, is_write: bool, extra_s: float
+    ) -> V:
+        """Repeat `call_once`, which gets a timeout, on each scheduler in turn; see `unary`."""
         last_error: DrayError | None = None
         attempt_s, duration_s = self._limits.attempt_s, self._limits.call_s
         started_s = self._clock.monotonic_s()
         tried: set[int] = set()
 
-        async def attempt(left_s: float) -> ReplyT:
+        async def attempt(left_s: float) -> V:
             nonlocal last_error
             left_s -= await self._race_connections(left_s)
             tried.add(self._current_index)
             timeout_s = min(left_s, attempt_s)
             try:
-                return await self._call_once(method, request, reply_type, timeout_s + extra_s)
+                return await call_once(timeout_s + extra_s)
             except DrayError as error:
                 if isinstance(error, DeadlineExceeded):
                     if last_error is not None and timeout_s < attempt_s:
@@ -294,42 +304,77 @@ class Channels:
         finally:
             call.cancel()
 
-    async def call_bidirectional[ReplyT: Message](
-        self, method: str, requests: Sequence[Message], reply_type: type[ReplyT], size_s: float
+    async def exchange[ReplyT: Message](
+        self,
+        method: str,
+        requests: Sequence[Message],
+        reply_type: type[ReplyT],
+        on_reply: Callable[[ReplyT], None] = lambda _: None,
     ) -> list[ReplyT]:
         """Send all requests on a stream and return all replies, with retries and failover.
 
+        The call may last as long as its replies are less than `attempt_s` apart.
+
         Args:
             method: Name of the call, a write: its first message carries a `request_id`.
-            requests: The messages.
-            reply_type: Class of the replies.
-            size_s: Extra timeout for the size of the messages.
+            on_reply: Gets each reply at once, also those of attempts that fail.
 
         Raises:
             DrayError: The call was refused, or timed out.
         """
-        duration_s = self._limits.call_s + size_s
+        limits, extra_s, started_s = self._limits, 0.0, 0.0
+        if len(requests) > 1:
+            size_bytes = sum(request.ByteSize() for request in requests)
+            extra_s = limits.call_s + size_bytes / _ASSUMED_THROUGHPUT_BYTES_PER_S
 
-        async def attempt(left_s: float) -> list[ReplyT]:
-            left_s -= await self._race_connections(left_s)
+        async def call_once(timeout_s: float) -> list[ReplyT]:
+            nonlocal started_s
             if self._is_closed:
                 raise Unavailable("the client is closed", retryable=False)
-            index = self._current_index
+            index, started_s = self._current_index, self._clock.monotonic_s()
             call = self.open(method, reply_type, is_reply_stream=True)
             try:
-                async with asyncio.timeout(left_s):
-                    return await _send_and_collect(call, requests)
+                exchange = self._exchange_once(call, requests, on_reply, timeout_s)
+                replies: list[ReplyT] = await self._await_reply(
+                    asyncio.create_task(exchange, name=method), index
+                )
             except TimeoutError:
                 self.fail_over()
                 raise _timeout_error(self._hosts[index]) from None
             except grpc.aio.AioRpcError as failure:
-                error = self._handle_failure(failure, index)
-                is_outcome_unknown = error.code is ErrorCode.DATA_LOSS
-                raise (_as_retryable(error) if is_outcome_unknown else error) from failure
+                raise self._handle_failure(failure, index) from failure
             finally:
                 call.cancel()
+            if index == self._current_index:
+                self._responded_at_s = self._clock.monotonic_s()
+            return replies
 
-        return await self._retry(attempt, duration_s)
+        for _ in range(_LONG_ATTEMPTS_MAX - 1):
+            try:
+                return await self._call(call_once, is_write=True, extra_s=extra_s)
+            except DrayError as error:
+                # An attempt that made progress for that long has used up the time for retries.
+                was_long = self._clock.monotonic_s() - started_s > 2 * limits.attempt_s + extra_s
+                if not (error.retryable and was_long):
+                    raise
+        return await self._call(call_once, is_write=True, extra_s=extra_s)
+
+    async def _exchange_once(
+        self,
+        call: Any,
+        requests: Sequence[Message],
+        on_reply: Callable[[Any], None],
+        timeout_s: float,
+    ) -> list[Any]:
+        replies = []
+        async with asyncio.timeout(timeout_s) as timeout:
+            await _send_requests(call, requests)
+            async for reply in call:
+                self._has_any_responded = True
+                replies.append(reply)
+                on_reply(reply)
+                timeout.reschedule(asyncio.get_running_loop().time() + self._limits.attempt_s)
+        return replies
 
     def open[ReplyT: Message](
         self, method: str, reply_type: type[ReplyT], *, is_reply_stream: bool
@@ -392,8 +437,8 @@ class Channels:
         )
 
 
-async def _send_and_collect(call: Any, requests: Sequence[Message]) -> list[Any]:
-    """Send requests until the server responds with its headers; return its replies."""
+async def _send_requests(call: Any, requests: Sequence[Message]) -> None:
+    """Send requests until the server responds with its headers."""
     early_response = asyncio.create_task(call.initial_metadata())
     try:
         # The call has ended; reading it raises the cause.
@@ -403,7 +448,6 @@ async def _send_and_collect(call: Any, requests: Sequence[Message]) -> list[Any]
                     break
                 await call.write(request)
             await call.done_writing()
-        return [reply async for reply in call]
     finally:
         early_response.cancel()
         await asyncio.wait({early_response})

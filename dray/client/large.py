@@ -22,26 +22,24 @@ if TYPE_CHECKING:
 
 
 _REQUEST_OVERHEAD_BYTES: Final = 65_536  # reserved for the request's other fields
-_ASSUMED_THROUGHPUT_BYTES_PER_S: Final = (
-    500_000  # assumed minimum throughput, which extends the timeout
-)
 _PROJECT_LIST_FIELDS: Final = ("services", "networks", "volumes", "configs", "secrets")
 
 
 def split_into_apply_requests(
-    project: ProjectSpec, registry_credentials: Mapping[str, bytes]
+    project: ProjectSpec, registry_credentials: Mapping[str, bytes], first: Any = None
 ) -> list[Any]:
     """Split a project into an `ApplyProjectRequest` and the chunks that do not fit in it.
 
     Args:
         project: The project.
         registry_credentials: Entries of Docker's `auths` as JSON, by registry.
+        first: Another message to put the first part into.
 
     Raises:
         InvalidRequest: A service is too large; the message names it.
         ResourceExhausted: The project is too large.
     """
-    first = cluster_pb2.ApplyProjectRequest()
+    first = cluster_pb2.ApplyProjectRequest() if first is None else first
     for registry, auth in sorted(registry_credentials.items()):
         first.registry_credentials.add(registry=registry, auth=auth)
     bare = dataclasses.replace(
@@ -100,13 +98,8 @@ class ChunkedProjectCalls(UnaryCalls):
         first.header.CopyFrom(self.header())
         request_type = cluster_pb2.ApplyLargeProjectRequest
         messages = [request_type(open=first), *(request_type(more=part) for part in more)]
-        size_bytes = sum(message.ByteSize() for message in messages)
-        replies = await self.channels.call_bidirectional(
-            "ApplyLargeProject",
-            messages,
-            cluster_pb2.ApplyLargeProjectResponse,
-            size_bytes / _ASSUMED_THROUGHPUT_BYTES_PER_S,
-        )
+        reply_type = cluster_pb2.ApplyLargeProjectResponse
+        replies = await self.channels.exchange("ApplyLargeProject", messages, reply_type)
         merged = cluster_pb2.ApplyProjectResponse()
         for reply in replies:
             merged.MergeFrom(reply.part)

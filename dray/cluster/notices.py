@@ -231,6 +231,7 @@ class Notice:
         text: The sentence for a notice that is alone; empty: the kind's template.
         cause: Only notices with the same cause form a group.
         is_deployed: Whether the deployed project has its cause too; None: that does not show.
+        services: Those that cause it. The manager sets `is_deployed` by them, if there are any.
     """
 
     kind: NoticeKind
@@ -238,6 +239,7 @@ class Notice:
     text: str = ""
     cause: str = ""
     is_deployed: bool | None = None
+    services: tuple[str, ...] = ()
 
     @property
     def importance(self) -> Importance:
@@ -262,13 +264,18 @@ def is_variable_digest(digest: bytes) -> bool:
     return bool(digest[0] & _VARIABLE_BIT)
 
 
-def format_notices(
-    notices: Iterable[Notice], *, is_labelled: bool = True, is_complete: bool = False
-) -> list[str]:
+def format_notices(notices: Iterable[Notice], *, is_labelled: bool = True) -> list[str]:
+    """Return the lines of `group_notices`, by default each after its label."""
+    groups = group_notices(notices)
+    return [f"{kind.value.label}: {text}" if is_labelled else text for kind, text in groups]
+
+
+def group_notices(
+    notices: Iterable[Notice], *, is_complete: bool = False
+) -> list[tuple[NoticeKind, str]]:
     """Return one line for the notices of each kind and cause, if the kind has a template.
 
     Args:
-        is_labelled: A line begins with "warning: " or the like.
         is_complete: No list of subjects is shortened.
     """
     groups: dict[object, dict[str, Notice]] = {}
@@ -283,5 +290,5 @@ def format_notices(
             is_cut = style.importance < Importance.DANGER and not is_complete
             names = join_truncated(list(group), _SUBJECTS_SHOWN_MAX if is_cut else len(group))
             text = style.template.format(names=names, cause=first.cause)
-        lines.append(f"{style.label}: {text}" if is_labelled else text)
+        lines.append((first.kind, text))
     return lines

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from dray.cluster.notices import NoticeKind
 from dray.model import StringMap
-from dray.names import pre_start_name
 
 if TYPE_CHECKING:
     from dray.model import ProjectSpec
@@ -224,18 +223,6 @@ class Loaded:
     default_platform: str = ""
     is_named_by_directory: bool = False
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
-
-    def list_orphans(self, deployed: ProjectSpec | None) -> tuple[str, ...]:
-        """Return the services of the deployed project that the files do not have."""
-        services = deployed.services if deployed else ()
-        active = {service.name for service in self.project.services}
-        known = self.declared_services | {  # the steps of inactive services are not loaded
-            pre_start_name(service.name, number)
-            for service in services
-            if service.name in self.declared_services and service.name not in active
-            for number in range(1, len(service.depends_on) + 1)
-        }
-        return tuple(service.name for service in services if service.name not in known)
 
 
 @dataclass(frozen=True, slots=True)

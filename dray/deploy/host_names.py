@@ -1,55 +1,18 @@
-"""Warns about ingress host names whose DNS records do not point at the cluster."""
+"""Looks up ingress host names, and finds those whose DNS records do not point at the cluster."""
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import socket
 import threading
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Final, TypeAlias
-
-if TYPE_CHECKING:
-    from dray.client import Client
-    from dray.model import ServiceSpec
-
+from typing import Final, TypeAlias
 
 LOOKUP_TIMEOUT_S: Final = 1.0  # for all names together; slower lookups produce no warning
-HOST_LOOKUPS_MAX: Final = 16  # names that are looked up
 
 AddressesByHost: TypeAlias = Mapping[str, frozenset[str]]
 """Addresses by host name. Empty: there is no such name; an absent one is unknown."""
-
-
-async def collect_ingress_warnings(
-    client: Client, services: Iterable[ServiceSpec], *, expects_proxies: bool = False
-) -> list[tuple[str, str]]:
-    """Return the services whose ingress routes cannot work yet, each with the reason.
-
-    Args:
-        expects_proxies: The caller is about to enable ingress.
-    """
-    from dray.cluster.ingress import is_public
-
-    hosts = {
-        host: service.name
-        for service in services
-        for route in service.dray.ingress
-        for host in route.hosts
-    }
-    if not hosts:
-        return []
-    if not expects_proxies and not (await client.get_ingress()).is_enabled:
-        host, service = next(iter(hosts.items()))
-        return [(service, f"no node serves {host} yet: run `dray ingress enable`")]
-    public_hosts = [host for host in hosts if is_public(host) and host[0] != "*"][:HOST_LOOKUPS_MAX]
-    resolved = await asyncio.to_thread(resolve_host_names, public_hosts) if public_hosts else {}
-    infos = [node.info for node in (await client.list_nodes()).nodes] if resolved else []
-    node_addresses = {info.advertise_address for info in infos if info is not None}
-    if node_addresses and (await client.get_ingress()).entry_nodes:
-        node_addresses = set()  # a floating address or a load balancer is no node's address
-    return [(hosts[host], reason) for host, reason in find_dns_problems(resolved, node_addresses)]
 
 
 def find_dns_problems(

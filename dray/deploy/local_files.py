@@ -8,7 +8,6 @@ import os
 import stat
 from collections.abc import Callable, Collection, Sequence
 from itertools import filterfalse
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
@@ -42,10 +41,9 @@ from dray.deploy.directories.modes import (
     is_only_masked,
 )
 from dray.deploy.directories.owners import settle_copy_owners
-from dray.deploy.trusted_ranges import check_trusted_ranges
+from dray.deploy.submission import read_host
 from dray.errors import DrayError, UsageError
 from dray.files import DiskFiles
-from dray.machine.local_addresses import parse_local_addresses
 from dray.model import LocalPlace
 lazy from dray.deploy.mount_notes import list_mount_notes
 
@@ -53,7 +51,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.compose import Loaded
     from dray.deploy.directories.checkout import CheckoutDirectories
-    from dray.deploy.notice_log import NoticeLog
     from dray.deploy.options import DeployOptions, DeployOutput
     from dray.model import ProjectSpec
     from dray.views import Node
@@ -220,7 +217,7 @@ def _list_files(directory: str, *, skips_links: bool = False) -> tuple[str, ...]
 async def resolve_local_mounts(
     client: Client,
     output: DeployOutput,
-    notices: NoticeLog,
+    notices: list[Notice],
     loaded: Loaded,
     deployed: ProjectSpec | None,
     directory: str,
@@ -239,11 +236,10 @@ async def resolve_local_mounts(
     """
     written = loaded.project
     files = LocalMountSources(directory, read_mount_source, loaded.local_sources, os.path.islink)
-    notices.add(await check_trusted_ranges(client, written, files))
     if not await asyncio.to_thread(_has_local_mounts, written, files):
         _check_requested_places(written, files, options)
         if options.all_notices:
-            notices.add(list_mount_notes(written, written, files, {}, services))
+            notices.extend(list_mount_notes(written, written, files, {}, services))
         return loaded, None
     cluster = await fetch_cluster_facts(client, deployed)
     uniform_mode, umask = await asyncio.to_thread(_check_modes, notices, directory, cluster)
@@ -270,7 +266,7 @@ async def resolve_local_mounts(
         if (found := dataclasses.replace(found, node_paths=node_paths)) == cluster:
             break
         cluster = found
-    notices.add(notes)
+    notices.extend(notes)
     loaded = dataclasses.replace(loaded, project=plan.project)
     loaded = await asyncio.to_thread(
         _apply_mount_plan, notices, loaded, files, cluster, services, is_recreated=is_recreated
@@ -280,10 +276,10 @@ async def resolve_local_mounts(
     project = loaded.project
     if options.all_notices:
         places = list_mount_notes(written, project, files, directories.locations, services)
-        notices.add(await asyncio.to_thread(lambda: list(places)))
+        notices.extend(await asyncio.to_thread(lambda: list(places)))
     if plan.paths:
         project = await directories.prepare(client, project, services, loaded.used_files)
-        notices.add(directories.notices)
+        notices.extend(directories.notices)
     project = await asyncio.to_thread(record_places, written, project, files)
     _check_requested_places(project, files, options)
     return dataclasses.replace(loaded, project=project), directories if plan.paths else None
@@ -293,19 +289,19 @@ def _has_local_mounts(project: ProjectSpec, files: LocalMountSources) -> bool:
     return any(files.is_local_bind_mount(bind.mount) for bind in iter_bind_mounts(project))
 
 
-def _check_modes(notices: NoticeLog, directory: str, cluster: ClusterFacts) -> tuple[int, int]:
+def _check_modes(notices: list[Notice], directory: str, cluster: ClusterFacts) -> tuple[int, int]:
     """Return a checkout's `uniform_mode` and strict umask, and say which modes are ignored."""
     uniform_mode = find_uniform_mode(directory)
     umask = 0 if uniform_mode else find_strict_umask(directory)
     if uniform_mode and not cluster.is_only_this_host:
-        notices.add([Notice(NoticeKind.UNKNOWN_MODES, f"{uniform_mode:o}")])
+        notices.extend([Notice(NoticeKind.UNKNOWN_MODES, f"{uniform_mode:o}")])
     elif umask and cluster.deployed_project:
-        notices.add([Notice(NoticeKind.STRICT_UMASK, f"{umask | SHARED_WRITE_BITS:03o}")])
+        notices.extend([Notice(NoticeKind.STRICT_UMASK, f"{umask | SHARED_WRITE_BITS:03o}")])
     return uniform_mode, umask
 
 
 def _keep_imported_mounts(
-    notices: NoticeLog,
+    notices: list[Notice],
     loaded: Loaded,
     files: LocalMountSources,
     deployed: ProjectSpec | None,
@@ -315,7 +311,7 @@ def _keep_imported_mounts(
         return loaded
     for path in sorted({mount.source for (name, _), mount in imported.items() if name in services}):
         text = f"{path} stays mounted from its node; with `:ro`, it is copied"
-        notices.add([Notice(NoticeKind.IMPORTED_PATH, path, text)])
+        notices.extend([Notice(NoticeKind.IMPORTED_PATH, path, text)])
     return dataclasses.replace(loaded, project=replace_bind_mounts(loaded.project, imported))
 
 
@@ -401,13 +397,12 @@ async def _is_tenant(client: Client) -> bool:
 def _read_cluster_facts(
     nodes: Sequence[Node], deployed: ProjectSpec | None, *, is_direct: bool
 ) -> ClusterFacts:
-    boot_id = _read_proc_file("sys/kernel/random/boot_id").strip()
-    addresses = parse_local_addresses(_read_proc_file("net/fib_trie"))
-    return build_cluster_facts(nodes, deployed, boot_id, addresses, is_direct=is_direct)
+    host = read_host(is_direct=is_direct)
+    return build_cluster_facts(nodes, deployed, host.boot_id, host.addresses, is_direct=is_direct)
 
 
 def _apply_mount_plan(
-    notices: NoticeLog,
+    notices: list[Notice],
     loaded: Loaded,
     files: LocalMountSources,
     cluster: ClusterFacts,
@@ -421,7 +416,7 @@ def _apply_mount_plan(
     )
     if plan.refusals:
         return dataclasses.replace(loaded, refusals=tuple(plan.refusals))
-    notices.add(plan.notices)
+    notices.extend(plan.notices)
     if cluster.is_only_this_host and not plan.copied_mounts:
         return loaded
     copied = replace_mounts_with_copies(project, files, plan.copied_mounts)
@@ -459,10 +454,3 @@ def build_cluster_facts(
         if info.boot_id == boot_id and (is_direct or info.advertise_address in addresses)
     )
     return ClusterFacts(deployed, next(local_nodes, ()), has_one_node, is_local)
-
-
-def _read_proc_file(name: str) -> str:
-    try:
-        return Path("/proc", name).read_text("ascii")
-    except OSError:  # not Linux
-        return ""

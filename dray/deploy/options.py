@@ -44,6 +44,7 @@ class DeployOptions:
     places: Mapping[str, str] = field(default_factory=dict)
     no_compare: bool = False
     no_start: bool = False
+    yes: bool = False
 
     def __post_init__(self) -> None:
         """Refuse options that contradict each other."""

@@ -12,9 +12,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.compose.changes.diff import CONTENT_PATH_PATTERN
-from dray.deploy.notes import hide_values
 from dray.errors import DrayError, NotFound
-from dray.utils.concurrency import gather_or_cancel, run_both
 from dray.views import ChangeKind, ServiceChange
 from dray.views.text import RESTART_PATH, change_lines
 
@@ -24,52 +22,7 @@ if TYPE_CHECKING:
 
 
 SERVICES_CHECKED_MAX: Final = 50  # each may take a call, and nobody reads more
-_MODIFYING_CHANGE_KINDS: Final = (ChangeKind.REPLACED, ChangeKind.UPDATED)
 _NOT_APPLIED_CHANGE_KINDS: Final = (ChangeKind.REMOVED, ChangeKind.KEPT)
-
-
-async def warn_about_overwritten_changes(
-    client: Client,
-    output: DeployOutput,
-    project: str,
-    changes: Sequence[ServiceChange],
-    read_ago_s: float,
-    *,
-    is_confidential: bool = False,
-) -> None:
-    """Warn about changes by others, made since the file was read, that this apply replaced.
-
-    Args:
-        read_ago_s: How long before the response the file was read, seconds.
-        is_confidential: Hide the values of changes.
-    """
-    modified = [change for change in changes if change.kind in _MODIFYING_CHANGE_KINDS]
-    del modified[SERVICES_CHECKED_MAX:]
-    with contextlib.suppress(DrayError):  # the write succeeded; the warning is optional
-        replies = await gather_or_cancel(
-            run_both(
-                client.get_service(project, change.service, change.revision),
-                client.get_service(project, change.service, change.old_revision),
-            )
-            for change in modified
-        )
-        for change, (after, before) in zip(modified, replies, strict=True):
-            new, old = after.service, before.service
-            if new is None or old is None:
-                continue
-            if new.record.created_unix_s - old.record.created_unix_s >= read_ago_s:
-                continue
-            what = f"{project}/{change.service} had been changed by somebody else"
-            output.warn(f"warning: {what} since this file was read; this file overwrites that:")
-            for line in await _fetch_diff_lines(
-                client,
-                project,
-                change.service,
-                0,
-                change.old_revision,
-                is_confidential=is_confidential,
-            ):
-                output.warn(line)
 
 
 async def warn_if_changed_by_others(
@@ -139,4 +92,8 @@ async def _fetch_diff_lines(
         if change.path != RESTART_PATH and not CONTENT_PATH_PATTERN.fullmatch(change.path)
     )
     update = ServiceChange(service, ChangeKind.UPDATED, changes=changes)
-    return change_lines(project, [hide_values(update) if is_confidential else update])[1:]
+    return (
+        change_lines(project, [update])[1:]
+        if not is_confidential
+        else [f"    {c.path}" for c in changes]
+    )

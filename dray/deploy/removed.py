@@ -1,4 +1,4 @@
-"""Waits until a removed project or the tasks of removed services are gone, or a migration ends."""
+"""Waits until a removed project or the tasks of removed services are gone."""
 
 from __future__ import annotations
 
@@ -6,9 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
-from dray.cluster.migrations import may_be_working
-from dray.errors import DeployTimedOut, FailedPrecondition, NotFound
-from dray.utils.polling import poll
+from dray.errors import FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -16,36 +14,6 @@ if TYPE_CHECKING:
 
 
 _POLL_INTERVAL_S: Final = 0.5
-
-
-async def write_when_ready[T](
-    client: Client,
-    output: DeployOutput,
-    project: str,
-    timeout_s: float,
-    call: Callable[[], Awaitable[T]],
-) -> T:
-    """Deploy by a call, and retry it after a removal or a running migration that it has met.
-
-    Raises:
-        DeployTimedOut: The migration has not ended within `timeout_s`.
-    """
-    deadline_s = client.clock.monotonic_s() + timeout_s
-    while True:
-        try:
-            return await retry_after_removal(client, output, project, timeout_s, call)
-        except FailedPrecondition as refused:
-            if not (name := refused.context.get("migration")):
-                raise
-            output.warn(f"waiting for {name} to finish before it is replaced")
-            left_s = deadline_s - client.clock.monotonic_s()
-            async for waited_s in poll(client.clock, _POLL_INTERVAL_S, left_s):
-                tasks = (await client.list_tasks(project, [name])).tasks
-                # Never at once: the write could be refused again, in a tight loop.
-                if waited_s and not any(map(may_be_working, tasks)):
-                    break
-            else:
-                raise DeployTimedOut(refused.message, hint=refused.hint) from None
 
 
 async def retry_after_removal[T](

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import PurePosixPath
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from dray.client import Client, Write
+from dray.client import Client
+from dray.compose import Loaded
 from dray.compose.mounts.local_mounts import MountSourceKind
 from dray.compose.mounts.mount_plan import iter_bind_mounts
 from dray.data.kinds import DataKind, classify_mount
-from dray.deploy.deployment import Deployment, add_source_position
+from dray.deploy.deployment import Deployment
 from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
-from dray.deploy.removed import write_when_ready
-from dray.deploy.run_plan import plan_run
-from dray.deploy.source import describe_source_change, is_from_elsewhere
-from dray.errors import DrayError
+from dray.deploy.source import describe_source_change, is_from_elsewhere, read_earlier_files
 from dray.files import DiskFiles
 from dray.model import (
     ConstraintOp,
@@ -29,20 +27,17 @@ from dray.model import (
     ServiceSpec,
     VolumeSpec,
 )
-from dray.views import ChangeKind, ServiceChange, SlotState
+from dray.views import Submission
 
 if TYPE_CHECKING:
     from dray.deploy.run_overrides import RunOverrides
 
 
-_MAY_BE_HEALTHY: Final = (SlotState.STARTING, SlotState.RUNNING, SlotState.UNKNOWN)
-
-
 class RunDeployment(Deployment):
     """A deployment of one service's dependencies and image, but not of the service.
 
-    Call `override`, `prepare`, `tie_to_own_paths`, `build_images` and `apply_dependencies` in that
-    order.
+    Call `override`, `prepare`, `tie_to_own_paths` and `apply` in that order. `result` then has the
+    service to run.
     """
 
     def compare_source(self, deployed: ProjectSource | None) -> str:
@@ -51,7 +46,9 @@ class RunDeployment(Deployment):
 
     def is_foreign_to(self, deployed: ProjectSource | None) -> bool:
         """Return whether the project was deployed from another repository or directory."""
-        return is_from_elsewhere(deployed, self._source, self.directory, DiskFiles())
+        return deployed is not None and is_from_elsewhere(
+            read_earlier_files(deployed, self.directory, DiskFiles()), self._source
+        )
 
     async def override(self, client: Client, overrides: RunOverrides) -> bool:
         """Apply flags to the service; return whether they tie the run to this host's node."""
@@ -112,104 +109,22 @@ class RunDeployment(Deployment):
             constraints = (*run.placement.constraints, here)
             return replace(run, placement=replace(run.placement, constraints=constraints))
 
-        project, (name,) = self.loaded.project, self._options.services
-        services = (constrain(spec) if spec.name == name else spec for spec in project.services)
-        self.loaded = replace(self.loaded, project=replace(project, services=tuple(services)))
+        def tie(loaded: Loaded) -> Loaded:
+            project, (name,) = loaded.project, self._options.services
+            services = (constrain(spec) if spec.name == name else spec for spec in project.services)
+            return replace(loaded, project=replace(project, services=tuple(services)))
+
+        self.loaded, self._written = tie(self.loaded), tie(self._written)
         return True
 
-    def list_orphans(self) -> tuple[str, ...]:
-        """Return the deployed services that the files do not have."""
-        return self.loaded.list_orphans(self._deployed)
-
-    async def apply_dependencies(
-        self, client: Client, *, may_update: bool, remove_orphans: bool
-    ) -> tuple[ServiceSpec, tuple[ServiceChange, ...]]:
-        """Deploy what the run needs, without waiting; return its spec and what has changed."""
-        orphans = self.list_orphans()
-        try:
-            project, credentials = await self._send_images_and_directories(client)
-            held = await self._hold_dependencies(client, project, credentials) if may_update else ()
-            plan = plan_run(
-                project, self._options.services[0], self._deployed, may_update=may_update, held=held
-            )
-            if not may_update:
-                await self._start_deployed_dependencies(client, project)
-            response = await write_when_ready(
-                client,
-                self._output,
-                project.name,
-                self._options.timeout_s,
-                lambda: client.apply_project(
-                    plan.project,
-                    is_partial=True,
-                    removed=[f"services.{name}" for name in orphans if remove_orphans],
-                    registry_credentials=credentials,
-                    source=None if self._deployed else self._source,
-                    resolves_directories=True,
-                    orphans=orphans,
-                    reruns_exited=True,
-                    spares_migrations=True,
-                ),
-            )
-        except DrayError as error:
-            add_source_position(error, self.loaded)
-            raise
-        await self._store_moved_tags(client)
-        for warning in response.header.warnings:
-            self._output.warn(f"warning: {warning}")
-        written = {spec.name: spec.mode.replicas for spec in project.services}
-        del written[self._options.services[0]]
-        for spec in self._deployed.services if self._deployed and may_update else ():
-            is_scaled = written.get(spec.name) not in (None, spec.mode.replicas)
-            if is_scaled and not (spec.is_stopped or spec.dray.autoscale):
-                self._output.warn(f"note: {spec.name} keeps its number of replicas as deployed")
-        self._report_lifecycle(plan.project)
-        await self._update_directories(client, plan.project)
-        return plan.service, response.services
-
-    async def _start_deployed_dependencies(self, client: Client, project: ProjectSpec) -> None:
-        """Start the stopped dependencies with the definitions that they were deployed with."""
-        needed = {service.name for service in project.services} - {self._options.services[0]}
-        records = (
-            service.record for service in (await client.list_services(project.name)).services
+    def _build_submission(self, *, shows_details: bool) -> Submission:
+        options = self._options
+        return replace(
+            super()._build_submission(shows_details=shows_details),
+            run=next(iter(options.services), ""),
+            remove_orphans=options.remove_orphans,
+            updates_dependencies=options.build or options.pull == "always",
         )
-        stopped = {
-            record.spec.name: record.stopped_replicas
-            for record in records
-            if record.spec.name in needed and record.stopped_replicas
-        }
-        if stopped:
-            await client.scale_services(project.name, stopped)
-
-    async def _hold_dependencies(
-        self, client: Client, project: ProjectSpec, credentials: Mapping[str, bytes]
-    ) -> set[str]:
-        """Return the dependencies that run, which only a new image on request may replace."""
-        options, (name,) = self._options, self._options.services
-        if self._deployed is None or options.build or options.pull == "always":
-            return set()
-        held = {service.name for service in project.services} - {name}
-        held &= {
-            service.record.spec.name
-            for service in (await client.list_services(project.name)).services
-            if any(slots.state in _MAY_BE_HEALTHY for slots in service.slots)
-        }
-        if held:
-            plan = plan_run(project, name, self._deployed, may_update=True)
-            preview = await client.apply_project(
-                plan.project,
-                Write(dry_run=True),
-                is_partial=True,
-                registry_credentials=credentials,
-                resolves_directories=True,
-            )
-            for change in preview.services:
-                if change.service in held and change.kind is not ChangeKind.UNCHANGED:
-                    self._output.warn(
-                        f"warning: {change.service} differs from the file, and stays as deployed; "
-                        f"`dray up {change.service}` updates it"
-                    )
-        return held
 
 
 def _list_binds(services: Iterable[ServiceSpec]) -> list[Mount]:

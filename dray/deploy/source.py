@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import hashlib
 import os.path
-from collections.abc import Collection
+from collections.abc import Set
 from dataclasses import replace
 from pathlib import PurePosixPath
 from typing import Final
 
 from dray.compose import FileSystem, LoadRequest
-from dray.compose.canonical.config import read_service_names
 from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.deploy.files import DEFAULT_FILE_NAMES, PIPE_PATH_PREFIXES
 from dray.deploy.git_remotes import are_same_repository, find_checkout, read_remotes
 from dray.model import ProjectSource
+from dray.views import EarlierFile, EarlierFiles
+lazy from dray.compose.canonical.config import read_service_names
 
 _PART_BYTES_MAX: Final = SOURCE_BYTES_MAX // 3
 _REMOTES_BYTES_MAX: Final = SOURCE_BYTES_MAX // 4
@@ -46,7 +47,8 @@ def build_source(request: LoadRequest, files: FileSystem) -> ProjectSource:
 
 def inherit_remotes(old: ProjectSource | None, new: ProjectSource) -> ProjectSource:
     """Return a source to store; files that know no repository do not make a project forget its."""
-    return new if old is None or new.git_remotes else _add_remotes(new, old.git_remotes)
+    is_known = new.git_remotes or new.git_url
+    return new if old is None or is_known else _add_remotes(new, old.git_remotes)
 
 
 def _add_remotes(source: ProjectSource, remotes: tuple[str, ...]) -> ProjectSource:
@@ -101,74 +103,59 @@ def describe_source_change(project: str, old: ProjectSource | None, new: Project
     return f"project {project} was deployed from {before}, not from {now}"
 
 
-def is_from_elsewhere(
-    old: ProjectSource | None, new: ProjectSource, directory: str, files: FileSystem
-) -> bool:
-    """Return whether a project came from another repository or directory than `directory`."""
-    if old is None:
-        return False
+def read_earlier_files(old: ProjectSource, directory: str, files: FileSystem) -> EarlierFiles:
+    """Return what a project directory has of the Compose files of another source; blocks."""
+    found = []
+    for name in old.files:
+        if files.exists(path := os.path.join(directory, name)):
+            services = read_service_names(LoadRequest(files=(path,)), files)
+            found.append(EarlierFile(name, tuple(sorted(services or ())), services is None))
+    return EarlierFiles(old, tuple(found))
+
+
+def is_from_elsewhere(earlier: EarlierFiles, new: ProjectSource) -> bool:
+    """Return whether a project came from another repository or directory than a new source."""
+    old = earlier.source
     if describe_source_change("", old, replace(new, files=old.files, env_files=old.env_files)):
         return True
     if old.git_remotes and new.git_remotes:
         return False
     # Without a repository, only the files that it had tell a directory from another one.
-    names = [name for name in old.files if name.endswith(_YAML_SUFFIXES) and name[0] != "…"]
-    return bool(names) and not any(files.exists(os.path.join(directory, name)) for name in names)
+    names = {name for name in old.files if name.endswith(_YAML_SUFFIXES) and name[0] != "…"}
+    return bool(names) and names.isdisjoint(file.name for file in earlier.files)
 
 
-def drops_settings(
-    old: ProjectSource,
-    new: ProjectSource,
-    services: Collection[str],
-    directory: str,
-    files: FileSystem,
-) -> bool:
+def drops_settings(earlier: EarlierFiles, new: ProjectSource, services: Set[str]) -> bool:
     """Return whether deployed services would lose the settings of an env file or a Compose file.
 
     A file that has only other services does not count, since one project may be deployed from
     several in turn. Nor does one that was deleted or renamed.
     """
-    if not services:
-        return False
-    if not _are_same_files(old.env_files, new.env_files):
-        return True
-    return bool(_list_left_out(old, new, services, directory, files))
+    has_same_env_files = _are_same_files(earlier.source.env_files, new.env_files)
+    return bool(services and (not has_same_env_files or _list_left_out(earlier, new, services)))
 
 
-def inherit_files(
-    old: ProjectSource,
-    new: ProjectSource,
-    spared: Collection[str],
-    directory: str,
-    files: FileSystem,
-) -> ProjectSource:
+def inherit_files(earlier: EarlierFiles, new: ProjectSource, spared: Set[str]) -> ProjectSource:
     """Return a source to store, which still names the files of services that stay as deployed.
 
     Otherwise `up SERVICE` with a forgotten file would let the next `up` forget it unasked.
     """
     if not spared:
         return new
-    left_out = _list_left_out(old, new, spared, directory, files)
+    old, left_out = earlier.source, _list_left_out(earlier, new, spared)
     kept = [name for name in old.files if name in left_out or name in new.files]
     names = tuple(dict.fromkeys((*kept, *new.files))) if left_out else new.files
     return replace(new, files=_fit_names(names), env_files=new.env_files or old.env_files)
 
 
-def _list_left_out(
-    old: ProjectSource,
-    new: ProjectSource,
-    services: Collection[str],
-    directory: str,
-    files: FileSystem,
-) -> list[str]:
+def _list_left_out(earlier: EarlierFiles, new: ProjectSource, services: Set[str]) -> list[str]:
     """Return the Compose files that a new source lacks, and that may define some services."""
-
-    def may_define(path: str) -> bool:
-        names = read_service_names(LoadRequest(files=(path,)), files)
-        return names is None or not names.isdisjoint(services)
-
-    paths = {name: os.path.join(directory, name) for name in old.files if name not in new.files}
-    return [name for name, path in paths.items() if files.exists(path) and may_define(path)]
+    return [
+        file.name
+        for file in earlier.files
+        if file.name not in new.files
+        if file.may_define_others or not services.isdisjoint(file.services)
+    ]
 
 
 def _are_same_files(old: tuple[str, ...], new: tuple[str, ...]) -> bool:

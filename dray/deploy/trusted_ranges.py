@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import itertools
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator
 from ipaddress import IPv4Network
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from dray.cluster.directories import make_directory_key
 from dray.cluster.notices import Notice, NoticeKind
-from dray.compose.mounts.local_mounts import LocalMountSources
-from dray.compose.mounts.mount_plan import iter_bind_mounts
 from dray.model import ProjectSpec, ServiceSpec
-
-if TYPE_CHECKING:
-    from dray.client import Client
+from dray.views import DockerRanges
+lazy from dray.cluster.directories import make_directory_key
+lazy from dray.compose.mounts.local_mounts import LocalMountSources
+lazy from dray.compose.mounts.mount_plan import iter_bind_mounts
 
 FileReader = Callable[[str], Iterable[tuple[str, bytes]]]
 """Returns the files at or below a path, each with its own path."""
@@ -34,6 +31,8 @@ _IMPLIED_RANGES: Final = {("PERMIT_DOCKER", "network"): str(_DOCKER_RANGE)}
 # A mounted directory may be full of data, so only the entries nearest to its top are read.
 _ENTRIES_MAX: Final = 300
 _FILE_BYTES_MAX: Final = 200_000
+_SETTINGS_MAX: Final = 1_000
+_RANGES_MAX: Final = 50  # of one setting; only a wide one can cover the cluster's
 
 
 def read_local_files(path: str) -> Iterator[tuple[str, bytes]]:
@@ -52,55 +51,53 @@ def read_local_files(path: str) -> Iterator[tuple[str, bytes]]:
                     yield item, file.read(_FILE_BYTES_MAX)
 
 
-async def check_trusted_ranges(
-    client: Client,
-    project: ProjectSpec,
-    files: LocalMountSources,
-    read: FileReader = read_local_files,
-) -> list[Notice]:
-    """Return a notice for each setting that lists a range of Docker's, and not the cluster's.
-
-    Args:
-        project: As its file has it, with its local paths as bind mounts.
-    """
-    settings = await asyncio.to_thread(_find_docker_ranges, project, files, read)
-    if not settings or (cluster := (await client.get_cluster_info()).cluster) is None:
-        return []
-    own = IPv4Network(cluster.range_cidr)
-    return [
-        Notice(NoticeKind.DOCKER_RANGE, subject, cause=cluster.range_cidr)
-        for subject, ranges in settings.items()
-        if not any(own.subnet_of(listed) for listed in ranges)
-    ]
-
-
-def _find_docker_ranges(
-    project: ProjectSpec, files: LocalMountSources, read: FileReader
-) -> dict[str, list[IPv4Network]]:
-    """Return all ranges of each setting that has one of Docker's."""
-    found = {}
-    for subject, content in _list_settings(project, files, read):
-        if b"172." in content and b"\0" not in content:
-            ranges = list(_parse_ranges(_COMMENT_PATTERN.sub(b"", content)))
-            if any(r.subnet_of(_DOCKER_RANGE) and r.num_addresses > 1 for r in ranges):
-                found[subject] = ranges
-    return found
-
-
-def _list_settings(
-    project: ProjectSpec, files: LocalMountSources, read: FileReader
+def read_mounted_files(
+    project: ProjectSpec, files: LocalMountSources, read: FileReader = read_local_files
 ) -> Iterator[tuple[str, bytes]]:
-    for service in project.services:
-        for subject, text in _list_service_settings(service):
-            yield f"{subject} of {service.name}", text.encode(errors="replace")
-    yield from ((f"configs.{config.key}", config.content) for config in project.configs)
-    yield from ((f"secrets.{secret.key}", secret.content) for secret in project.secrets)
+    """Yield the local files that a project mounts and that may hold settings; blocks."""
     binds = (bind for bind in iter_bind_mounts(project) if files.is_local_bind_mount(bind.mount))
     for source in sorted({bind.path for bind in binds}):
         for path, content in read(source):
             key = make_directory_key(path, files.project_directory)
             if key.isprintable() and not key.endswith((".log", ".md")):
                 yield key, content
+
+
+def find_docker_ranges(
+    project: ProjectSpec, mounted: Iterable[tuple[str, bytes]] = ()
+) -> tuple[DockerRanges, ...]:
+    """Return all ranges of each setting that has one of Docker's.
+
+    Args:
+        project: As its file has it, with its local paths as bind mounts.
+        mounted: The result of `read_mounted_files`.
+    """
+    found = {}
+    for subject, content in itertools.chain(_list_settings(project), mounted):
+        if b"172." in content and b"\0" not in content:
+            ranges = dict.fromkeys(_parse_ranges(_COMMENT_PATTERN.sub(b"", content)))
+            if any(r.subnet_of(_DOCKER_RANGE) and r.num_addresses > 1 for r in ranges):
+                widest = sorted(ranges, key=lambda listed: listed.prefixlen)[:_RANGES_MAX]
+                found[subject] = DockerRanges(subject, tuple(map(str, widest)))
+    return tuple(found.values())[:_SETTINGS_MAX]
+
+
+def list_untrusting_settings(settings: Iterable[DockerRanges], range_cidr: str) -> list[Notice]:
+    """Return a notice for each setting whose ranges do not cover that of the cluster."""
+    return [
+        Notice(NoticeKind.DOCKER_RANGE, setting.subject, cause=range_cidr)
+        for setting in itertools.islice(settings, _SETTINGS_MAX)
+        for text in [" ".join(setting.ranges[:_RANGES_MAX]).encode()]
+        if not any(map(IPv4Network(range_cidr).subnet_of, _parse_ranges(text)))
+    ]
+
+
+def _list_settings(project: ProjectSpec) -> Iterator[tuple[str, bytes]]:
+    for service in project.services:
+        for subject, text in _list_service_settings(service):
+            yield f"{subject} of {service.name}", text.encode(errors="replace")
+    yield from ((f"configs.{config.key}", config.content) for config in project.configs)
+    yield from ((f"secrets.{secret.key}", secret.content) for secret in project.secrets)
 
 
 def _list_service_settings(service: ServiceSpec) -> Iterator[tuple[str, str]]:

@@ -23,6 +23,7 @@ from dray.deploy.waiting import (
     wait_with_timeout,
 )
 from dray.errors import DeployFailed, DeployRolledBack, DeployTimedOut, ResourceExhausted
+from dray.views import ClientStep
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -67,15 +68,11 @@ async def deploy_project(
     deployment = await asyncio.to_thread(
         Deployment, selection, options, environment, output, shows_details=True
     )
-    if source_change := await deployment.prepare(client):
-        output.warn(source_change)
-        deployment.refuse_unmeant_replacement()
-    await asyncio.to_thread(deployment.build_images)
-    build_output_length = unshown.tell()
-    try:
-        response = await deployment.apply(client)
-    finally:
-        deployment.report_risks()
+    await deployment.prepare(client)
+    build_output_length = 0
+    while isinstance(response := await deployment.apply(client), ClientStep):
+        await asyncio.to_thread(deployment.build_images)
+        build_output_length = unshown.tell()
     # Image transfers print their warnings between the lines of their progress.
     for warning in _WARNING_PATTERN.findall(unshown.getvalue(), build_output_length):
         output.warn(warning)

@@ -45,6 +45,8 @@ class ApplyComposeResponse:
         is_repeated: The response is the stored result of an earlier call with the same
             `request_id`.
         project: The project's name.
+        release: The number of the project's newest release afterwards; a write that makes none
+            leaves it.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -54,3 +56,4 @@ class ApplyComposeResponse:
     unplaced: tuple[PendingExplanation, ...] = ()
     is_repeated: bool = False
     project: str = ""
+    release: int = 0

@@ -46,7 +46,7 @@ from dray.node.agent.core.assignment import AssignedTasks, AssignmentContext, va
 from dray.node.session.held_assignment import HeldAssignment
 from dray.node.session.reports import USAGE_REPORT_INTERVAL_S
 from dray.scheduler import server
-from dray.scheduler.features.projects.writes import ProjectWriteHandlers
+from dray.scheduler.features.projects.pipeline.handlers import DeployHandlers
 from dray.scheduler.leader.gc_tuning import tune_gc
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.settings import SchedulerSettings
@@ -241,7 +241,7 @@ class Cluster:
                 project = to_proto(fleet.define_project(f"p{first}", own), spec_pb2.ProjectSpec)
                 write = {"request_id": os.urandom(16)}
                 request = cluster_pb2.ApplyProjectRequest(project=project, write=write)
-                await scheduler.app.get(ProjectWriteHandlers).apply_project(request)
+                await scheduler.app.get(DeployHandlers).apply_project(request)
             WatchedRounds.is_paused = False
             await wait_until(lambda: self._count_tasks() == self._task_count)
             await asyncio.sleep(1.0)

@@ -25,7 +25,7 @@ def load_selection(
     environment = dict(context.settings.environment)
     try:
         deployment = Deployment(select_files(args), options, environment, context)
-        deployment.notices.report()
+        deployment.report_file_notices()
         return deployment.select_services()
     except UsageError as error:  # an unknown service or a missing file; Compose exits with 1
         raise NotFound(error.message, hint=error.hint) from error

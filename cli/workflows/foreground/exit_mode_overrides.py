@@ -11,7 +11,7 @@ from typing import Any
 
 from dray.cli.workflows.foreground.abort_policy import AbortPolicy
 from dray.deploy.deployment import select_services
-from dray.deploy.notes import has_implied_restart
+from dray.deploy.submission import has_implied_restart
 from dray.model import (
     JOB_KINDS,
     Dependency,

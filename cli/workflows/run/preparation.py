@@ -13,6 +13,7 @@ from dray.cli.base.targets import parse_target
 from dray.errors import InvalidCompose, NotFound, UsageError
 from dray.model import DependencyCondition, ProjectSource, ServiceSpec
 from dray.views import ChangeKind
+lazy from dray.views import ClientStep
 
 if TYPE_CHECKING:
     from dray.cli.workflows.compose.connection import Connection
@@ -83,9 +84,7 @@ def prepare_run(args: argparse.Namespace, context: Context, connection: Connecti
             effect = "its dependencies stay" if is_chosen else f"{name} runs"
             context.warn(f"warning: {difference}; {effect} as deployed")
         if is_chosen or not difference:
-            return _deploy_dependencies(
-                args, context, connection, deployment, may_update=not difference
-            )
+            return _deploy_dependencies(args, context, connection, deployment)
     if deployed.service is None:
         cause = f"; {problem.message}" if problem else ""
         raise NotFound(f"{project}/{name} is not deployed{cause}", hint="see `dray ps`")
@@ -104,6 +103,7 @@ def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
         no_deps=args.no_deps,
         build=args.build,
         pull=pull,
+        remove_orphans=args.remove_orphans,
         quiet_build=args.quiet_build or args.quiet,
     )
     try:
@@ -126,15 +126,8 @@ async def _fetch_deployed(client: Client, project: str, name: str) -> _Deployed:
 
 
 def _deploy_dependencies(
-    args: argparse.Namespace,
-    context: Context,
-    connection: Connection,
-    deployment: RunDeployment,
-    *,
-    may_update: bool,
+    args: argparse.Namespace, context: Context, connection: Connection, deployment: RunDeployment
 ) -> PreparedRun:
-    from dray.compose.variables import is_enabled
-
     lists = (args.volumes, args.publish, args.cap_add, args.cap_drop)
     is_tied_here = False
     if any(lists) or args.pull == "never":
@@ -144,24 +137,11 @@ def _deploy_dependencies(
         is_tied_here = connection.call(partial(deployment.override, overrides=overrides))
     connection.call(deployment.prepare)
     is_tied_here = is_tied_here or connection.call(deployment.tie_to_own_paths)
-    if deployment.may_pause:
+    while isinstance(response := connection.call(deployment.apply), ClientStep):
         connection.disconnect()
-    deployment.build_images()
-    is_silent = is_enabled(deployment.loaded.compose_variables, "COMPOSE_IGNORE_ORPHANS")
-    if (
-        may_update
-        and not (args.remove_orphans or is_silent)
-        and (orphans := deployment.list_orphans())
-    ):
-        context.warn(
-            f"warning: the file does not have {', '.join(orphans)}; "
-            "remove such orphans with --remove-orphans"
-        )
-    spec, changes = connection.call(
-        partial(
-            deployment.apply_dependencies, may_update=may_update, remove_orphans=args.remove_orphans
-        )
-    )
+        deployment.build_images()
+    spec, changes = deployment.result.run, response.services
+    assert spec is not None
     for change in changes:
         if change.kind not in (ChangeKind.UNCHANGED, ChangeKind.KEPT) and not args.quiet:
             context.warn(f"{change.service}: {change.kind.name.lower()}")

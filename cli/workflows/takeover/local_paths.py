@@ -41,7 +41,12 @@ from dray.deploy.directories.server_directories import (
 )
 from dray.deploy.local_files import fetch_cluster_facts
 from dray.deploy.options import DeployOptions, ExistingDirectory
-from dray.deploy.trusted_ranges import check_trusted_ranges, read_local_files
+from dray.deploy.trusted_ranges import (
+    find_docker_ranges,
+    list_untrusting_settings,
+    read_local_files,
+    read_mounted_files,
+)
 from dray.model import ProjectSpec
 from dray.views import DirectoryClaim
 
@@ -95,7 +100,10 @@ async def resolve_local_paths(
     directories = CheckoutDirectories(plan, mapping.files, cluster, options, output, source)
     project = await directories.prepare(client, project, running.services)
     live = map(describe_server_directory, plan.server_directories.values())
-    ranges = await check_trusted_ranges(client, loaded.project, mapping.files, mapping.read_files)
+    mounted = read_mounted_files(loaded.project, mapping.files, mapping.read_files)
+    settings = await asyncio.to_thread(find_docker_ranges, loaded.project, mounted)
+    record = (await client.get_cluster_info()).cluster if settings else None
+    ranges = list_untrusting_settings(settings, record.range_cidr) if record else ()
     for line in format_notices((*directories.notices, *live, *ranges)):
         output.warn(line)
     volumes = {volume.key: volume for volume in project.volumes}

@@ -21,6 +21,7 @@ Rules
 
 from collections import abc as _abc
 from dray.api.v1 import backup_pb2 as _backup_pb2
+from dray.api.v1 import deploy_pb2 as _deploy_pb2
 from dray.api.v1 import directories_pb2 as _directories_pb2
 from dray.api.v1 import entry_pb2 as _entry_pb2
 from dray.api.v1 import node_pb2 as _node_pb2
@@ -1455,6 +1456,7 @@ class ApplyComposeRequest(_message.Message):
     REMOVE_ABSENT_SERVICES_FIELD_NUMBER: _builtins.int
     FORCE_REPLACE_FIELD_NUMBER: _builtins.int
     REGISTRY_CREDENTIALS_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project's name. Empty: COMPOSE_PROJECT_NAME, `name:`, or the project directory's name."""
     project_directory: _builtins.str
@@ -1503,6 +1505,10 @@ class ApplyComposeRequest(_message.Message):
     def registry_credentials(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegistryCredential]:
         """Logins for the registries of the images. A registry that is not named keeps its stored login."""
 
+    @_builtins.property
+    def commit(self) -> _spec_pb2.GitCommit:
+        """The git commit that the files come from. Absent: unknown."""
+
     def __init__(
         self,
         *,
@@ -1520,10 +1526,11 @@ class ApplyComposeRequest(_message.Message):
         remove_absent_services: _builtins.bool = ...,
         force_replace: _builtins.bool = ...,
         registry_credentials: _abc.Iterable[Global___RegistryCredential] | None = ...,
+        commit: _spec_pb2.GitCommit | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_ignored", b"allow_ignored", "compose_files", b"compose_files", "env_files", b"env_files", "files", b"files", "force_replace", b"force_replace", "header", b"header", "profiles", b"profiles", "project", b"project", "project_directory", b"project_directory", "pull", b"pull", "registry_credentials", b"registry_credentials", "remove_absent_services", b"remove_absent_services", "variables", b"variables", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_ignored", b"allow_ignored", "commit", b"commit", "compose_files", b"compose_files", "env_files", b"env_files", "files", b"files", "force_replace", b"force_replace", "header", b"header", "profiles", b"profiles", "project", b"project", "project_directory", b"project_directory", "pull", b"pull", "registry_credentials", b"registry_credentials", "remove_absent_services", b"remove_absent_services", "variables", b"variables", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1599,12 +1606,15 @@ class ApplyComposeResponse(_message.Message):
     UNPLACED_FIELD_NUMBER: _builtins.int
     IS_REPEATED_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The project's revision afterwards."""
     is_repeated: _builtins.bool
     """The response is the stored result of an earlier call with the same `request_id`."""
     project: _builtins.str
     """The project's name."""
+    release: _builtins.int
+    """The number of the project's newest release afterwards; a write that makes none leaves it."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The scheduler, and warnings about the files."""
@@ -1631,14 +1641,163 @@ class ApplyComposeResponse(_message.Message):
         unplaced: _abc.Iterable[Global___PendingExplanation] | None = ...,
         is_repeated: _builtins.bool = ...,
         project: _builtins.str = ...,
+        release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "project", b"project", "revision", b"revision", "services", b"services", "unplaced", b"unplaced"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "project", b"project", "release", b"release", "revision", b"revision", "services", b"services", "unplaced", b"unplaced"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ApplyComposeResponse: _TypeAlias = ApplyComposeResponse  # noqa: Y015
+
+@_typing.final
+class DeployRequest(_message.Message):
+    """One message of a deployment."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OPEN_FIELD_NUMBER: _builtins.int
+    MORE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def open(self) -> Global___DeployOpen:
+        """First message, once."""
+
+    @_builtins.property
+    def more(self) -> _spec_pb2.ProjectSpec:
+        """A further part of the project. Its lists are added to those before."""
+
+    def __init__(
+        self,
+        *,
+        open: Global___DeployOpen | None = ...,
+        more: _spec_pb2.ProjectSpec | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "more", b"more", "open", b"open"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "more", b"more", "open", b"open"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["open", "more"]  # noqa: Y015
+    _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
+
+Global___DeployRequest: _TypeAlias = DeployRequest  # noqa: Y015
+
+@_typing.final
+class DeployOpen(_message.Message):
+    """The first message of a deployment.
+    python: skip
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SUBMISSION_FIELD_NUMBER: _builtins.int
+    REGISTRY_CREDENTIALS_FIELD_NUMBER: _builtins.int
+    MORE_COUNT_FIELD_NUMBER: _builtins.int
+    more_count: _builtins.int
+    """How many messages follow."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """The write options. `if_revision` is the project's."""
+
+    @_builtins.property
+    def project(self) -> _spec_pb2.ProjectSpec:
+        """The selected services with all other parts of the project, or a first part of that."""
+
+    @_builtins.property
+    def submission(self) -> _deploy_pb2.Submission:
+        """The options, and what the client knows. A field that the scheduler does not know is refused."""
+
+    @_builtins.property
+    def registry_credentials(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegistryCredential]:
+        """Logins for the registries of the images. A registry that is not named keeps its stored login."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _spec_pb2.ProjectSpec | None = ...,
+        submission: _deploy_pb2.Submission | None = ...,
+        registry_credentials: _abc.Iterable[Global___RegistryCredential] | None = ...,
+        more_count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "submission", b"submission", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "more_count", b"more_count", "project", b"project", "registry_credentials", b"registry_credentials", "submission", b"submission", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeployOpen: _TypeAlias = DeployOpen  # noqa: Y015
+
+@_typing.final
+class DeployResponse(_message.Message):
+    """An event of a deployment.
+    python: skip
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    NOTICE_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    NEED_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    waiting: _builtins.str
+    """What the write waits for, as a sentence."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header, in the first message."""
+
+    @_builtins.property
+    def notice(self) -> _deploy_pb2.DeployNotice:
+        """A warning or a note."""
+
+    @_builtins.property
+    def progress(self) -> _deploy_pb2.ImageProgress:
+        """The progress of a pull."""
+
+    @_builtins.property
+    def need(self) -> _deploy_pb2.DeployNeed:
+        """Last message: nothing was written."""
+
+    @_builtins.property
+    def part(self) -> Global___ApplyProjectResponse:
+        """A part of the changes, as in ApplyLargeProjectResponse."""
+
+    @_builtins.property
+    def result(self) -> _deploy_pb2.DeployResult:
+        """Last message: the project was written, or previewed."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        notice: _deploy_pb2.DeployNotice | None = ...,
+        progress: _deploy_pb2.ImageProgress | None = ...,
+        waiting: _builtins.str = ...,
+        need: _deploy_pb2.DeployNeed | None = ...,
+        part: Global___ApplyProjectResponse | None = ...,
+        result: _deploy_pb2.DeployResult | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "header", b"header", "need", b"need", "notice", b"notice", "part", b"part", "progress", b"progress", "result", b"result", "waiting", b"waiting"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "header", b"header", "need", b"need", "notice", b"notice", "part", b"part", "progress", b"progress", "result", b"result", "waiting", b"waiting"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_event: _TypeAlias = _typing.Literal["notice", "progress", "waiting", "need", "part", "result"]  # noqa: Y015
+    _WhichOneofArgType_event: _TypeAlias = _typing.Literal["event", b"event"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_event) -> _WhichOneofReturnType_event | None: ...
+
+Global___DeployResponse: _TypeAlias = DeployResponse  # noqa: Y015
 
 @_typing.final
 class ApplyLargeProjectRequest(_message.Message):

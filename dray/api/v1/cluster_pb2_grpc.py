@@ -140,6 +140,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionResponse.FromString,
                 _registered_method=True)
+        self.Deploy = channel.stream_stream(
+                '/dray.api.v1.ClusterService/Deploy',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.DeployRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.DeployResponse.FromString,
+                _registered_method=True)
         self.ApplyProject = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ApplyProject',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ApplyProjectRequest.SerializeToString,
@@ -909,6 +914,14 @@ class ClusterServiceServicer:
     def SetNetworkEncryption(self, request, context):
         """Starts to switch the encryption of container traffic on or off, or to rotate its keys.
         `GetClusterInfo` shows the progress.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Deploy(self, request_iterator, context):
+        """Makes a release of a project that the client has loaded, and reports its progress. It ends
+        with the result, or without a write if it needs something that only the client can give.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1897,6 +1910,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.SetNetworkEncryption,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionResponse.SerializeToString,
+            ),
+            'Deploy': grpc.stream_stream_rpc_method_handler(
+                    servicer.Deploy,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.DeployRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.DeployResponse.SerializeToString,
             ),
             'ApplyProject': grpc.unary_unary_rpc_method_handler(
                     servicer.ApplyProject,
@@ -3087,6 +3105,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/SetNetworkEncryption',
             dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Deploy(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/dray.api.v1.ClusterService/Deploy',
+            dray_dot_api_dot_v1_dot_cluster__pb2.DeployRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.DeployResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -93,6 +93,10 @@ class ClusterServiceStub:
     """Starts to switch the encryption of container traffic on or off, or to rotate its keys.
     `GetClusterInfo` shows the progress.
     """
+    Deploy: _grpc.StreamStreamMultiCallable[_cluster_pb2.DeployRequest, _cluster_pb2.DeployResponse]
+    """Makes a release of a project that the client has loaded, and reports its progress. It ends
+    with the result, or without a write if it needs something that only the client can give.
+    """
     ApplyProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ApplyProjectRequest, _cluster_pb2.ApplyProjectResponse]
     """Makes a project what the given one says, or says what that would do."""
     ApplyLargeProject: _grpc.StreamStreamMultiCallable[_cluster_pb2.ApplyLargeProjectRequest, _cluster_pb2.ApplyLargeProjectResponse]
@@ -406,6 +410,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     SetNetworkEncryption: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetNetworkEncryptionRequest, _cluster_pb2.SetNetworkEncryptionResponse]  # type: ignore[assignment]
     """Starts to switch the encryption of container traffic on or off, or to rotate its keys.
     `GetClusterInfo` shows the progress.
+    """
+    Deploy: _aio.StreamStreamMultiCallable[_cluster_pb2.DeployRequest, _cluster_pb2.DeployResponse]  # type: ignore[assignment]
+    """Makes a release of a project that the client has loaded, and reports its progress. It ends
+    with the result, or without a write if it needs something that only the client can give.
     """
     ApplyProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ApplyProjectRequest, _cluster_pb2.ApplyProjectResponse]  # type: ignore[assignment]
     """Makes a project what the given one says, or says what that would do."""
@@ -843,6 +851,16 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_cluster_pb2.SetNetworkEncryptionResponse, _abc.Awaitable[_cluster_pb2.SetNetworkEncryptionResponse]]:
         """Starts to switch the encryption of container traffic on or off, or to rotate its keys.
         `GetClusterInfo` shows the progress.
+        """
+
+    @_abc_1.abstractmethod
+    def Deploy(
+        self,
+        request_iterator: _MaybeAsyncIterator[_cluster_pb2.DeployRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.DeployResponse], _abc.AsyncIterator[_cluster_pb2.DeployResponse]]:
+        """Makes a release of a project that the client has loaded, and reports its progress. It ends
+        with the result, or without a write if it needs something that only the client can give.
         """
 
     @_abc_1.abstractmethod

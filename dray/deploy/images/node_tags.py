@@ -6,36 +6,34 @@ other nodes can get it too. Otherwise the deployment only warns.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING
 
 from dray.clock import SystemClock
 from dray.cluster.notices import Notice, NoticeKind
 from dray.cluster.tag_pins import ProjectTags, follows_tag, get_tag
 from dray.deploy.images.image_pins import ImageLookupCollector, with_pins
-from dray.deploy.local_files import fetch_cluster_facts
 from dray.model import ImagePin
 from dray.views import ImageLookup
 
 if TYPE_CHECKING:
-    from dray.client import Client
-    from dray.deploy.notice_log import NoticeLog
+    from dray.deploy.images.image_pins import ImageCalls
     from dray.model import ProjectSpec
 
 
 async def follow_docker_pulls(
-    client: Client,
+    client: ImageCalls,
+    find_own_node: Callable[[], Awaitable[str]],
     project: ProjectSpec,
     tags: ProjectTags,
     credentials: Mapping[str, bytes],
-    notices: NoticeLog,
-) -> ProjectSpec:
+    *,
+    is_new: Callable[[Notice], bool],
+) -> tuple[ProjectSpec, list[Notice]]:
     """Return a pinned project with the images that were pulled on this host, if it takes them."""
     pinned = [spec for spec in project.services if follows_tag(spec) and spec.image_pin]
-    facts = await fetch_cluster_facts(client, None) if pinned else None
-    if facts is None or not facts.local_node_identifiers:
-        return project
-    node = facts.local_node_identifiers[0]
+    if not pinned or not (node := await find_own_node()):
+        return project, []
     collector = ImageLookupCollector(client, project.name, credentials)
     images = await collector.inspect_local_images(node, {ImageLookup(get_tag(s)) for s in pinned})
     others: dict[str, Notice] = {}  # by tag
@@ -51,9 +49,7 @@ async def follow_docker_pulls(
             others[tag] = Notice(NoticeKind.NODE_IMAGE, f"{tag} {image.image_id}", text)
     # An image may be old if it was reported before, or if an earlier release has pinned its tag.
     candidates = [
-        tag
-        for tag, notice in others.items()
-        if notices.is_new(notice) and tags.list_known_digests(tag)
+        tag for tag, notice in others.items() if is_new(notice) and tags.list_known_digests(tag)
     ]
     pins: dict[str, ImagePin] = {}
     for tag, newest in (await collector.inspect_registry_images([node], candidates)).items():
@@ -61,5 +57,4 @@ async def follow_docker_pulls(
             pin = ImagePin(newest.digests[0], SystemClock().unix_s())
             pins |= {spec.name: pin for spec in pinned if get_tag(spec) == tag}
             del others[tag]
-    notices.add(others.values())
-    return with_pins(project, pins)
+    return with_pins(project, pins), list(others.values())

@@ -61,6 +61,7 @@ async def prepull_images(
     timeout_s: float | None = None,
     *,
     stored: Mapping[str, ServiceSpec] | None = None,
+    display: TransferDisplay | None = None,
 ) -> list[str]:
     """Have nodes fetch the images that services which run there are about to get.
 
@@ -69,6 +70,7 @@ async def prepull_images(
         credentials: Entries of Docker's `auths` as JSON, by registry.
         timeout_s: How long to wait for the images; None: `PREPULL_TIMEOUT_S`.
         stored: The deployed services, if the caller has just read them.
+        display: Receives the progress in place of `output`.
 
     Returns:
         The warnings.
@@ -93,7 +95,8 @@ async def prepull_images(
                     return  # the other nodes would fail the same way
 
     stream = output.err if output else io.StringIO()
-    with TransferDisplay(stream, is_color=bool(output and output.is_color)) as progress:
+    display = display or TransferDisplay(stream, is_color=bool(output and output.is_color))
+    with display as progress:
         try:
             async with asyncio.timeout(timeout_s):
                 await gather_or_cancel(fetch(pull) for pull in pending_pulls)

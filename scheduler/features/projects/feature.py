@@ -7,12 +7,13 @@ from functools import partial
 from typing import Final
 
 from dray.scheduler.application.feature import Feature
-from dray.scheduler.features.projects.compose.deployer import ComposeDeployer
+from dray.scheduler.features.projects.compose.bundles import BundleHandlers
 from dray.scheduler.features.projects.core.problems import find_newest_runs, list_service_symptoms
 from dray.scheduler.features.projects.core.volume_notes import list_given_up_symptoms
 from dray.scheduler.features.projects.explain import ExplainHandler
 from dray.scheduler.features.projects.jobs import JobHandlers
 from dray.scheduler.features.projects.large_projects import LargeProjectHandlers
+from dray.scheduler.features.projects.pipeline.handlers import DeployHandlers
 from dray.scheduler.features.projects.reads import ProjectReadHandlers
 from dray.scheduler.features.projects.secrets import SecretHandlers
 from dray.scheduler.features.projects.writes import ProjectWriteHandlers
@@ -36,7 +37,8 @@ PROJECTS: Final = Feature(
         ProjectReadHandlers,
         ProjectWriteHandlers,
         LargeProjectHandlers,
-        ComposeDeployer,
+        DeployHandlers,
+        BundleHandlers,
         JobHandlers,
         SecretHandlers,
         ExplainHandler,

@@ -1,8 +1,4 @@
-"""Handles the streaming RPCs that apply and return projects too large for one gRPC message.
-
-They are applied by `apply_spec`, like all others. Only one is received at a
-time, so that they cannot exhaust the scheduler's memory.
-"""
+"""Returns projects, and receives and splits those that are too large for one gRPC message."""
 
 from __future__ import annotations
 
@@ -24,13 +20,10 @@ from dray.convert.wire import (
 )
 from dray.errors import DeadlineExceeded, InvalidRequest, ResourceExhausted
 from dray.model import ProjectSpec, ServiceSpec
-from dray.scheduler.access.core.permissions import Right, Rule
-from dray.scheduler.application.feature import Application, Handlers
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.application.feature import Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
-from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.contents import ProjectContentStore
-from dray.scheduler.commands.writer import request_id_of
-from dray.scheduler.features.projects.writes import ProjectWriteHandlers
 from dray.scheduler.state.core.lookup import find_project, project_spec, services_of
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.shared_environments import environment_bytes, environment_of
@@ -41,31 +34,7 @@ _SERVICES_PER_YIELD: Final = 50  # services encoded between yields to the event 
 
 
 class LargeProjectHandlers(Handlers):
-    """One scheduler's handlers of the RPCs that stream a project in parts."""
-
-    def __init__(self, app: Application) -> None:
-        super().__init__(app)
-        self._upload_lock = asyncio.Lock()
-
-    @Rpc("ApplyLargeProject", Right.DEPLOY, rules=Rule.TASK_WRITE, reads_all_requests=True)
-    async def apply_large_project(
-        self, first: Any, requests: AsyncIterator[Any]
-    ) -> AsyncIterator[Any]:
-        """Apply a project that arrives in parts, or preview the result."""
-        async with self._upload_lock:
-            try:
-                async with asyncio.timeout(UPLOAD_TIMEOUT_S):
-                    spec, digest = await _receive_project(first, requests)
-            except TimeoutError:
-                raise DeadlineExceeded(
-                    f"the project did not arrive within {UPLOAD_TIMEOUT_S:g} s; nothing was changed"
-                ) from None
-            await self._states.update_index()
-            intent = WriteIntent(request_id_of(first.write), "ApplyProject", digest)
-            result = await self._app.get(ProjectWriteHandlers).apply_spec(first, spec, intent)
-        response = result.build_response(self._environment)
-        for part in split_message(to_proto(response, cluster_pb2.ApplyProjectResponse)):
-            yield cluster_pb2.ApplyLargeProjectResponse(part=part)
+    """One scheduler's handlers of the RPCs that return a project."""
 
     @Rpc("GetProject", Right.READ, Routing.PREFER_LEADER)
     async def get_project(self, request: cluster_pb2.GetProjectRequest) -> HandlerResult:
@@ -118,8 +87,18 @@ class LargeProjectHandlers(Handlers):
         yield cluster_pb2.GetLargeProjectResponse(part=part)
 
 
-async def _receive_project(first: Any, requests: AsyncIterator[Any]) -> tuple[ProjectSpec, bytes]:
+async def receive_project(first: Any, requests: AsyncIterator[Any]) -> tuple[ProjectSpec, bytes]:
     """Assemble a project from its parts; return it with the digest of the request."""
+    try:
+        async with asyncio.timeout(UPLOAD_TIMEOUT_S):
+            return await _assemble_project(first, requests)
+    except TimeoutError:
+        raise DeadlineExceeded(
+            f"the project did not arrive within {UPLOAD_TIMEOUT_S:g} s; nothing was changed"
+        ) from None
+
+
+async def _assemble_project(first: Any, requests: AsyncIterator[Any]) -> tuple[ProjectSpec, bytes]:
     header = first.header.SerializeToString()
     first.ClearField("header")
     digest = hashlib.sha256(first.SerializeToString(deterministic=True))
@@ -137,6 +116,8 @@ async def _receive_project(first: Any, requests: AsyncIterator[Any]) -> tuple[Pr
             )
         digest.update(request.SerializeToString(deterministic=True))
         parts.append(await asyncio.to_thread(_parse_part, request.more))
+    if getattr(first, "more_count", len(parts) - 1) != len(parts) - 1:
+        raise InvalidRequest("the project is incomplete", context={"field": "more_count"})
     lists: dict[str, Any] = {
         field.name: tuple(item for part in parts for item in getattr(part, field.name))
         for field in dataclasses.fields(ProjectSpec)

@@ -63,13 +63,12 @@ from dray.scheduler.commands.core.rules.renames import list_rename_warnings
 from dray.scheduler.commands.core.rules.revision_files import list_gone_file_warnings
 from dray.scheduler.commands.core.rules.secret_history import choose_secret_values
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
-from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
+from dray.scheduler.commands.writer import DraftMaker, with_leader_reports
 from dray.scheduler.features.images.lost_builds import commit_revert
 from dray.scheduler.features.projects.core.client_addresses import (
     list_client_address_warnings,
     list_ipv6_client_notes,
 )
-from dray.scheduler.features.projects.core.secrets import restart_users
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
 from dray.scheduler.features.projects.core.teardown import tear_down_project
 from dray.scheduler.features.risks.feature import RiskHandlers
@@ -108,20 +107,6 @@ class ProjectWriteHandlers(Handlers):
     def __init__(self, app: Application) -> None:
         super().__init__(app)
         self._contents = ProjectContentStore(app.environment)
-
-    @Rpc("ApplyProject", Right.DEPLOY, rules=Rule.TASK_WRITE)
-    async def apply_project(self, request: cluster_pb2.ApplyProjectRequest) -> HandlerResult:
-        """Apply a project, or preview the result."""
-        if not request.HasField("project"):
-            raise InvalidRequest("project is missing", context={"field": "project"})
-        refuse_unknown_fields(request.project, name="project")
-        spec = from_proto(request.project, ProjectSpec, name="project")
-        if request.updates_users and (spec.services or not request.is_partial):
-            raise InvalidRequest("updates_users needs is_partial, and a project without services")
-        intent = WriteIntent.from_request(request_id_of(request.write), request)
-        return await self.apply_spec(
-            request, spec, intent, restart_users if request.updates_users else None
-        )
 
     async def apply_spec(
         self,

@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 
 from dray.api.v1 import cluster_pb2
 from dray.cluster.notices import Notice, NoticeKind, format_notices
-from dray.deploy.open_ports import list_open_databases
 from dray.errors import DrayError, InvalidRequest, NotLeader
 from dray.model import NodeCondition
 from dray.names import NodeId
@@ -28,6 +27,7 @@ from dray.scheduler.features.risks.core.effects import (
     UNKNOWN,
 )
 from dray.scheduler.features.risks.core.losses import Baseline
+from dray.scheduler.features.risks.core.open_ports import list_open_databases
 from dray.scheduler.features.risks.core.prediction import (
     list_failure_domains,
     list_project_nodes,

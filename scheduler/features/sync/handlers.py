@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -20,9 +21,11 @@ from dray.scheduler.application.feature import Application, Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.projects import ApplyRequest
 from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
-from dray.scheduler.features.projects.compose.deployer import ComposeDeployer
+from dray.scheduler.features.projects.compose.bundles import BundleHandlers, format_warnings
+from dray.scheduler.features.projects.pipeline.pipeline import DeployCall
 from dray.scheduler.features.sync.core import changes
 from dray.scheduler.features.sync.core.release import (
     MigrationRunning,
@@ -32,14 +35,14 @@ from dray.scheduler.features.sync.core.release import (
 )
 from dray.scheduler.features.sync.core.remote import check_sync, parse_remote
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
-from dray.scheduler.features.sync.core.status import describe_syncs
+from dray.scheduler.features.sync.core.status import describe_syncs, limit_lines
 from dray.scheduler.features.sync.core.tree import CommitFiles
 from dray.scheduler.features.sync.git import check_programs
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import ListSyncsResponse, SyncCredentials, SyncSpec
+from dray.views import DeployNotice, ListSyncsResponse, SyncCredentials, SyncSpec
 
 _CREDENTIALS_BYTES_MAX: Final = 65_536
 _SALT_BYTES: Final = 16
@@ -47,6 +50,7 @@ _LOAD_RETRIES_MAX: Final = 60  # one push can start more syncs than the loader q
 _LOAD_RETRY_INTERVAL_S: Final = 1.0
 _EVENT_ATTEMPTS_MAX: Final = 10
 _EVENT_RETRY_INTERVAL_S: Final = 0.2
+_DROPPED_RESTART_KINDS: Final = ("no_longer_restarted", "no_longer_retried")
 
 
 class SyncHandlers(Handlers):
@@ -55,7 +59,7 @@ class SyncHandlers(Handlers):
     def __init__(self, app: Application) -> None:
         super().__init__(app)
         self.environment = app.environment
-        self._deployer = app.get(ComposeDeployer)
+        self._bundles = app.get(BundleHandlers)
 
     # The leader accepts it, since it must be able to run it.
     @Rpc("SetSync", Right.DEPLOY, Routing.LEADER, rules=Rule.GRANTS_ACCESS)
@@ -146,7 +150,7 @@ class SyncHandlers(Handlers):
         # Other users' syncs share that user's one worker, so that they cannot occupy all.
         user = authorize_sync(self.environment.mirror.snapshot, sync)
         queue = f"sync {sync.project}" if is_admin(user) else _format_caller(sync)
-        load = partial(self._deployer.load, bundle, queue, partial(self._authorize, sync))
+        load = partial(self._bundles.load, bundle, queue, partial(self._authorize, sync))
         for _ in range(_LOAD_RETRIES_MAX):
             with contextlib.suppress(Unavailable):  # the last attempt raises it
                 return await load()
@@ -165,13 +169,22 @@ class SyncHandlers(Handlers):
         for registry, login in credentials.registry_logins:
             request.registry_credentials.add(registry=registry, auth=login.encode())
 
-        def check_after_pull(project: str) -> None:
-            self._authorize(release.sync, project)
+        notices: list[DeployNotice] = []
+
+        def check() -> None:
+            self._authorize(release.sync, release.sync.project)
             self._refuse_during_migration(release.sync, release.deployment.commit)
 
-        draft = partial(draft_release, release)
+        def draft(snapshot: Snapshot, wanted: ApplyRequest, call: WriteContext) -> Draft:
+            warnings = limit_lines(format_warnings(notices, loaded))
+            deployment = replace(release.deployment, warnings=warnings)
+            # `check` decides that, since a forced run does not wait.
+            wanted = replace(wanted, spares_migrations=False)
+            return draft_release(replace(release, deployment=deployment), snapshot, wanted, call)
+
         try:
-            await self._deployer.apply(loaded, request, intent, check_after_pull, draft)
+            call = DeployCall(request, intent, notices.append, check=check, draft=draft)
+            await self._bundles.apply(loaded, call)
         except FailedPrecondition as error:
             if error.hint == PULL_FAILURE_HINT:
                 error.hint = (
@@ -179,7 +192,8 @@ class SyncHandlers(Handlers):
                     "with --replace and --registry-auth"
                 )
             raise
-        await self._report_dropped_restarts(release, loaded.dropped_restarts)
+        dropped = [notice.message for notice in notices if notice.kind in _DROPPED_RESTART_KINDS]
+        await self._report_dropped_restarts(release, dropped)
 
     async def _report_dropped_restarts(self, release: Release, notes: Sequence[str]) -> None:
         """Store the notes as events, since no user watches a sync's deployment."""

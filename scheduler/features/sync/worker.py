@@ -14,6 +14,7 @@ from typing import Final
 
 from dray.deploy.git_commit import build_commit
 from dray.errors import DrayError
+from dray.scheduler.features.projects.compose.bundles import list_file_warnings
 from dray.scheduler.features.sync.core.drift import record_rollback
 from dray.scheduler.features.sync.core.release import (
     MigrationRunning,
@@ -148,13 +149,16 @@ class SyncWorker:
         credentials = read_credentials(self._environment.sealer, sync)
         loaded = await api.load_commit(sync, credentials, tree)
         check_project_size(loaded.project)
+        assert loaded.submission.source is not None
         source = replace(
-            loaded.source, directory=find_project_directory(sync.spec), git_url=sync.spec.url
+            loaded.submission.source,
+            directory=find_project_directory(sync.spec),
+            git_url=sync.spec.url,
         )
         new = SyncDeployment(
             tree.commit,
             await asyncio.to_thread(compute_digest, sync, credentials, loaded.project, source),
-            warnings=limit_lines(loaded.warnings),
+            warnings=limit_lines(list_file_warnings(loaded)),
             request_id=sync.request_id,
             files=list_input_files(source, tree),
         )
@@ -171,7 +175,8 @@ class SyncWorker:
                 release = replace(release, is_fast_forward=await self._call_git(sync, check))
         # Not in the digest, so that a commit which changes none of the files deploys nothing.
         source = replace(source, commit=build_commit(tree.commit, tree.subject, has_changes=False))
-        await api.apply_commit(release, credentials, replace(loaded, source=source))
+        submission = replace(loaded.submission, source=source)
+        await api.apply_commit(release, credentials, replace(loaded, submission=submission))
         self._environment.log.info(
             "sync applied", project=sync.project, user=sync.user, commit=new.commit
         )

@@ -21,7 +21,7 @@ from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.core.rules.checks import check_project
 from dray.scheduler.commands.writer import request_id_of
 from dray.scheduler.features.directories.feature import DirectoryHandlers
-from dray.scheduler.features.projects.writes import ProjectWriteHandlers
+from dray.scheduler.features.projects.pipeline.handlers import DeployHandlers
 from dray.scheduler.features.takeovers.core.plan import TakeoverPlan, plan_takeover
 from dray.scheduler.features.takeovers.core.progress import (
     find_closing_reason,
@@ -156,7 +156,8 @@ class TakeoverHandlers(Handlers):
         await self._check_placement(result.state.snapshot, takeover)
         if request.write.dry_run:
             # The planner's notes, such as "shop/web: waits for …", only repeat that tasks are held.
-            warnings = [text for text in result.warnings if not text.startswith(f"{spec.name}/")]
+            held = tuple(f"{spec.name}/{s.name}{end}" for s in spec.services for end in ":.")
+            warnings = [text for text in result.warnings if not text.startswith(held)]
             if kept := [f"{slot} ({name})" for slot, name in takeover.hostnames]:
                 slots = join_truncated(kept, _SHOWN_MAX)
                 warnings.append(f"note: these replicas keep their host names: {slots}")
@@ -238,7 +239,7 @@ class TakeoverHandlers(Handlers):
         )
         apply.source.has_compose_names = True
         apply.project.name, apply.write.dry_run = takeover.project, is_dry_run
-        return await self._app.get(ProjectWriteHandlers).apply_spec(
+        return await self._app.get(DeployHandlers).apply_spec(
             apply, plan.project, intent, partial(begin_takeover, takeover)
         )
 

@@ -178,9 +178,15 @@ async def test_up_asks_before_redeploying_with_a_different_env_file(
     async with connected(admin) as (_, client):
         await client.up(wait=False)
         builds = []
-        monkeypatch.setattr(
-            "dray.deploy.deployment.Deployment.build_images", lambda _: builds.append(1)
-        )
+
+        def build(_options, _output, loaded, *_, **_targets):
+            builds.append(1)
+            return loaded, {}
+
+        monkeypatch.setattr("dray.deploy.deployment.build_images", build)
+        monkeypatch.setattr("dray.deploy.deployment.use_shared_images", lambda *a, **_: (a[2], {}))
+        text = COMPOSE.replace("    secrets:", "    build: .\n    secrets:")
+        await asyncio.to_thread((admin.home / "compose.yaml").write_text, text)
         flags = (*flags, "--env-file", "staging.env")
         status, err = await asyncio.to_thread(run_up, *flags, answer=answer)
         assert "from compose.yaml, not from compose.yaml with staging.env" in err

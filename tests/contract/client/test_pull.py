@@ -10,13 +10,12 @@ from dataclasses import replace
 import pytest
 
 from dray.client import Write
-from dray.compose.mounts.mount_plan import ClusterFacts
-from dray.deploy.images import node_tags
 from dray.errors import InvalidRequest, NotFound, RevisionConflict
 from dray.images import full_name
 from dray.model import ImagePin
 from dray.names import RequestId
 from dray.scheduler.commands.core import tag_pins
+from dray.scheduler.features.projects.pipeline.images import ImageStep
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import project_key, rollout_key
 from dray.scheduler.store.core.records import RolloutVerdict
@@ -184,10 +183,10 @@ async def test_a_new_service_gets_the_projects_image_and_a_policy_moves_it_for_a
 async def test_up_takes_a_docker_pull_on_its_node_or_says_that_it_does_not(tmp_path, monkeypatch):
     """The node's tag stays behind after `dray pull`, and that is no pull."""
 
-    async def fetch_facts(*_):
-        return ClusterFacts(None, ("n1", "", ""), False, False)
+    async def find_own_node(_):
+        return "n1"
 
-    monkeypatch.setattr(node_tags, "fetch_cluster_facts", fetch_facts)
+    monkeypatch.setattr(ImageStep, "_find_own_node", find_own_node)
     async with deployed_shop(tmp_path) as shop:
         shop.node_tags[TAG] = ONE
         await shop.run("pull")

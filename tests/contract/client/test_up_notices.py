@@ -8,19 +8,20 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.base.exit_status import ExitCode
-from dray.client import Client
-from dray.deploy.notes import ProtectedSources
 from dray.errors import DeadlineExceeded
 from dray.scheduler.features.projects import writes
+from dray.scheduler.features.projects.pipeline import advice
+from dray.scheduler.features.projects.pipeline.core.notes import ProtectedSources
+from dray.scheduler.features.projects.writes import ProjectWriteHandlers
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import volume_key
+from dray.scheduler.store.core.keys import PROTECTION_KEY, volume_key
 from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.volume_records import ProtectionRecord
 from dray.scheduler.store.interface import Put
 from dray.views import (
     DataEntry,
     DataInventory,
     DataWriter,
-    GetProtectionResponse,
     ImageInfo,
     ProtectionDefaults,
 )
@@ -91,13 +92,13 @@ async def test_a_danger_that_a_partial_deployment_has_ended_is_new_when_it_retur
 
 async def test_a_missing_backup_is_reported_although_the_response_is_lost(tmp_path, monkeypatch):
     """The cluster has stored its digest, so no later deployment would report it."""
-    apply = Client.apply_project
+    apply = ProjectWriteHandlers.apply_spec
 
     async def lose_response(*args, **options):
         await apply(*args, **options)
-        raise DeadlineExceeded("no response")
+        raise DeadlineExceeded("no response", retryable=False)
 
-    monkeypatch.setattr(Client, "apply_project", lose_response)
+    monkeypatch.setattr(ProjectWriteHandlers, "apply_spec", lose_response)
     async with cluster() as made:
         await add_nodes(made)
         lines = await up(made, tmp_path, status=ExitCode.TIMED_OUT)
@@ -127,7 +128,7 @@ async def test_a_database_that_has_lost_its_backup_in_the_cluster_is_new(tmp_pat
     async def fetch(*_):
         return ProtectedSources(tuple(protected))
 
-    monkeypatch.setattr("dray.deploy.deployment.fetch_protected_sources", fetch)
+    monkeypatch.setattr(advice, "fetch_protected_sources", fetch)
     async with cluster() as made:
         await add_nodes(made)
         assert not any("backup" in line for line in await up(made, tmp_path))
@@ -142,17 +143,13 @@ async def test_a_database_that_has_lost_its_backup_in_the_cluster_is_new(tmp_pat
     [({}, True), ({"": "s3"}, False), ({"shop": "s3"}, False), ({"": "s3", "shop": ""}, True)],
 )
 async def test_a_dry_run_knows_that_the_defaults_will_back_up_a_new_database(
-    targets, is_warned, tmp_path, monkeypatch
+    targets, is_warned, tmp_path
 ):
     """The project is not stored, so the cluster lists no backups of it."""
-
-    async def get_protection(*_):
-        defaults = (ProtectionDefaults(key, backup_target=name) for key, name in targets.items())
-        return GetProtectionResponse(defaults=tuple(defaults))
-
-    monkeypatch.setattr(Client, "get_protection", get_protection)
+    defaults = (ProtectionDefaults(key, backup_target=name) for key, name in targets.items())
     async with cluster() as made:
         await add_nodes(made)
+        await made.write(Put(PROTECTION_KEY, encode(ProtectionRecord(tuple(defaults)))))
         lines = await up(made, tmp_path, "--dry-run")
     assert any("has no backup" in line for line in lines) == is_warned
 

@@ -10,7 +10,7 @@ from dray.deploy.images.prepull import PULL_FAILURE_HINT
 from dray.errors import AlreadyExists, FailedPrecondition, RevisionConflict
 from dray.model import AttemptState, ContentKind, EnvVar
 from dray.scheduler.commands.contents import ProjectContentStore
-from dray.scheduler.features.projects.compose import deployer
+from dray.scheduler.features.projects.pipeline import images
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict, ScalingVerdict
@@ -177,7 +177,7 @@ async def test_a_commit_waits_for_a_running_migration(remote, monkeypatch, endin
             return []
 
         with monkeypatch.context() as patch:
-            patch.setattr(deployer, "prepull_images", start_migration)
+            patch.setattr(images, "prepull_images", start_migration)
             commit = await rig.commit({".env": "TAG=2"})
             await rig.client.run_sync("shop")
             await rig.wait(lambda _: rig.snapshot.syncs["shop"].finished_run == 2)
@@ -226,7 +226,7 @@ async def test_a_failed_pull_suggests_the_registry_auth_flag(remote, monkeypatch
     async def refuse(*_):
         raise FailedPrecondition("cannot pull", hint=PULL_FAILURE_HINT)
 
-    monkeypatch.setattr(deployer, "prepull_images", refuse)
+    monkeypatch.setattr(images, "prepull_images", refuse)
     async with sync_rig(remote) as rig:
         assert "--registry-auth" in (await rig.add(compose(1))).problems[0]
 

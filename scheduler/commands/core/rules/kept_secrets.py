@@ -92,9 +92,11 @@ def list_deployed_secrets(snapshot: Snapshot, project: str) -> list[ContentRef]:
     return [] if record is None or record.is_removing else list_own_secrets(record)
 
 
-def list_filled_keys(snapshot: Snapshot, project: str, user: str) -> frozenset[str]:
-    """Return the keys of the secrets of a project that have a value that is not empty."""
-    kept = (secret.ref for secret in list_kept_secrets(snapshot, project, user))
+def list_filled_keys(
+    snapshot: Snapshot, project: str, user: str, source: ProjectSource | None
+) -> frozenset[str]:
+    """Return the keys of the secrets of a project that have a value for some files."""
+    kept = (s.ref for s in list_kept_secrets(snapshot, project, user) if s.is_for_source(source))
     refs = {ref.key: ref for ref in (*kept, *list_deployed_secrets(snapshot, project))}
     return frozenset(key for key, ref in refs.items() if ref.size_bytes)
 

@@ -13,8 +13,8 @@ from dray.compose import Position
 from dray.deploy.directories.scan import Status
 from dray.deploy.directories.versions import Shipment
 from dray.errors import InvalidRequest
-from dray.model import ProjectSource, ProjectSpec
-from dray.views import ProjectFile
+from dray.model import ProjectSpec
+from dray.views import ProjectFile, Submission
 
 ROOT: Final = "/dray-files"  # the loader needs absolute paths; this one is never opened
 _PATH_LENGTH_MAX: Final = 1_024
@@ -64,24 +64,17 @@ class LoadedBundle:
     """The project of a bundle.
 
     Attributes:
-        project: Ready to apply, except that its images are not pinned.
-        source: The files that it was loaded from.
-        warnings: For the user.
+        project: As its files and their local paths make it.
+        submission: What the pipeline needs besides.
         positions: Where its fields were written, by path: "services.web.ports".
-        orphans: The deployed services that the files do not have.
         shipments: The versions of its local directories.
-        dropped_restarts: The warnings that name services which are no longer restarted.
         bundle: Has their files; set after the load.
     """
 
     project: ProjectSpec
-    source: ProjectSource
-    warnings: tuple[str, ...]
+    submission: Submission
     positions: Mapping[str, Position]
-    pull: str
-    orphans: tuple[str, ...] = ()
     shipments: tuple[Shipment, ...] = ()
-    dropped_restarts: tuple[str, ...] = ()
     bundle: ComposeBundle | None = field(default=None, repr=False)
 
 

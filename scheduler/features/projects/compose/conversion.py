@@ -7,14 +7,14 @@ import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from dray.cluster.notices import NoticeKind, format_notices
 from dray.compose import Loaded, Position, Problem, Rejected, SecretResolver, load
 from dray.compose.parse.tree import mark_at
-from dray.compose.stored_secrets import list_other_refusals, use_stored_secrets
+from dray.compose.stored_secrets import list_other_refusals
 from dray.compose.types import KeyPath
 from dray.deploy.files import FileSelection, build_load_request
-from dray.deploy.notes import list_lifecycle_notices
 from dray.deploy.source import build_source
+from dray.deploy.submission import describe_files
+from dray.deploy.trusted_ranges import find_docker_ranges, read_mounted_files
 from dray.errors import DrayError, InvalidCompose, InvalidRequest, UsageError
 from dray.images import sent_reference
 from dray.model import ProjectSpec, PullPolicy, ServiceSpec
@@ -25,24 +25,25 @@ from dray.scheduler.features.projects.compose.bundle import (
     LoadedBundle,
     strip_root,
 )
-from dray.scheduler.features.projects.compose.mounts import resolve_bundle_mounts
+from dray.scheduler.features.projects.compose.mounts import BundleSources, resolve_bundle_mounts
+from dray.scheduler.features.projects.pipeline.core.secrets import build_problems_error
+from dray.views import ImageRequest, ReadRelease, Submission
 
 _POSITION_DEPTH_MAX: Final = 4  # as in services.web.deploy.replicas
-_DROPPED_RESTART_KINDS: Final = (NoticeKind.NO_LONGER_RESTARTED, NoticeKind.NO_LONGER_RETRIED)
 _MESSAGE_LENGTH_MAX: Final = 500
-_PROBLEMS_LISTED_MAX: Final = 20
+_NOTICES_MAX: Final = 50
+_PULL_TIMEOUT_S: Final = 300.0  # then the rollout starts anyway; clients allow 400 s for the call
 
 
 def convert_bundle(
     bundle: ComposeBundle,
-    get_deployed: Callable[[str], tuple[ProjectSpec, frozenset[str]]],
+    get_deployed: Callable[[str], ProjectSpec],
     resolver: SecretResolver | None = None,
 ) -> LoadedBundle:
     """Load a bundle. Only `resolver` can reach anything outside it.
 
     Args:
-        get_deployed: Returns the deployed project of a name, without services if it is new, and
-            the keys of its secrets that have a value.
+        get_deployed: Returns the deployed project of a name, without services if it is new.
         resolver: Decrypts SOPS files; None: they are refused.
 
     Raises:
@@ -79,44 +80,31 @@ def convert_bundle(
             hint="name the project, or add `name:` to the Compose file",
             context={"field": "project"},
         )
-    deployed, filled = get_deployed(loaded.project.name)
-    loaded, notes = use_stored_secrets(loaded, deployed, loaded.project.services, filled)
-    if loaded.refusals:
-        raise _build_error(loaded.refusals)
-    loaded, shipments = resolve_bundle_mounts(
-        loaded, files, directory, deployed, is_recreated=bundle.force_replace, bundle=bundle
-    )
-    if loaded.refusals:
-        raise _build_error(loaded.refusals)
-    dropped_restarts = _describe_dropped_restarts(deployed, loaded)
-    return LoadedBundle(
-        _keep_built_images(loaded, deployed, bundle.pull),
-        build_source(request, files),
-        (
-            *dropped_restarts,
-            *map(_format_problem, (*loaded.warnings, *notes)),
-            *_list_ignored(loaded),
-        ),
-        dict(_list_positions(loaded.config, ())),
-        bundle.pull,
-        loaded.list_orphans(deployed),
-        shipments,
-        dropped_restarts,
-    )
-
-
-def _list_ignored(loaded: Loaded) -> Iterator[str]:
+    deployed = get_deployed(loaded.project.name)
+    sources = BundleSources(loaded, files, directory, deployed)
+    mounted = read_mounted_files(loaded.project, sources.sources, sources.read_files)
+    ranges = find_docker_ranges(loaded.project, mounted)
+    resolved, shipments, notices = resolve_bundle_mounts(loaded, sources, deployed, bundle)
+    if refusals := list_other_refusals(resolved):
+        raise _build_error(refusals)
     unbuilt = (
         _locate_problem(loaded, ("services", build.service, "build"), "the cluster does not build")
         for build in loaded.builds
     )
-    return (f"ignored: {_format_problem(problem)}" for problem in (*unbuilt, *loaded.ignored))
-
-
-def _describe_dropped_restarts(deployed: ProjectSpec, loaded: Loaded) -> tuple[str, ...]:
-    notices = list_lifecycle_notices(deployed, loaded.project, loaded.config)
-    dropped = (notice for notice in notices if notice.kind in _DROPPED_RESTART_KINDS)
-    return tuple(format_notices(dropped, is_labelled=False))
+    resolved = dataclasses.replace(resolved, ignored=(*unbuilt, *resolved.ignored))
+    facts = describe_files(resolved, notices, clean=_clean_text)
+    submission = Submission(
+        build_source(request, files),
+        dataclasses.replace(facts, notices=facts.notices[:_NOTICES_MAX]),
+        ImageRequest(bundle.pull, pull_timeout_s=_PULL_TIMEOUT_S),
+        ranges,
+        # These follow the deployed project, so they hold only until the next release.
+        read=ReadRelease() if sources.binds or loaded.builds else None,
+        accepts_other_source=True,
+        force_recreate=bundle.force_replace,
+    )
+    project = _keep_built_images(resolved, deployed, bundle.pull)
+    return LoadedBundle(project, submission, dict(_list_positions(loaded.config, ())), shipments)
 
 
 def _find_client_only_settings(loaded: Loaded) -> Iterator[Problem]:
@@ -177,19 +165,9 @@ def _locate_problem(loaded: Loaded, path: KeyPath, message: str, hint: str = "")
     return Problem(Position(*mark) if mark else None, ".".join(map(str, path)), message, hint)
 
 
-def _format_problem(problem: Problem) -> str:
-    return strip_root(str(problem))[:_MESSAGE_LENGTH_MAX].encode(errors="replace").decode()
+def _clean_text(text: str) -> str:
+    return strip_root(text)[:_MESSAGE_LENGTH_MAX].encode(errors="replace").decode()
 
 
 def _build_error(problems: Sequence[Problem]) -> InvalidCompose:
-    """Return the first problem as an error, with all of them in its context."""
-    first = problems[0]
-    context = {"field": first.path, "problems": str(len(problems))}
-    if first.position is not None:
-        file, line, column = dataclasses.astuple(first.position)
-        context |= {"file": strip_root(file), "line": str(line), "column": str(column)}
-    for number, problem in enumerate(problems[:_PROBLEMS_LISTED_MAX], 1):
-        context[f"problem.{number}"] = _format_problem(problem)
-    message = _format_problem(dataclasses.replace(first, hint=""))
-    more = f" (first of {len(problems)} problems)" if len(problems) > 1 else ""
-    return InvalidCompose(message + more, hint=strip_root(first.hint), context=context)
+    return build_problems_error(problems, _clean_text)

@@ -65,7 +65,7 @@ class BundleLoader:
         self,
         bundle: ComposeBundle,
         caller: str,
-        get_deployed: Callable[[str], tuple[ProjectSpec, frozenset[str]]],
+        get_deployed: Callable[[str], ProjectSpec],
     ) -> LoadedBundle:
         """Run `convert_bundle` in a worker; cancellation kills it.
 

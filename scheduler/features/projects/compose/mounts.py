@@ -13,6 +13,7 @@ from typing import Final
 
 from dray.cluster.directories import PLACEHOLDER_FILE_NAMES, make_directory_key
 from dray.cluster.litter import is_litter
+from dray.cluster.notices import Notice
 from dray.compose import Loaded, Problem
 from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath, plan_directories
 from dray.compose.mounts.generated_files import mount_generated_files
@@ -45,28 +46,15 @@ _DATA_PATHS_MAX: Final = 5  # named for one directory
 
 
 def resolve_bundle_mounts(
-    loaded: Loaded,
-    files: BundleFiles,
-    directory: str,
-    deployed: ProjectSpec,
-    *,
-    is_recreated: bool,
-    bundle: ComposeBundle,
-) -> tuple[Loaded, tuple[Shipment, ...]]:
-    """Return the project with its mounted files or with refusals, and the directories to ship.
+    loaded: Loaded, reader: BundleSources, deployed: ProjectSpec, bundle: ComposeBundle
+) -> tuple[Loaded, tuple[Shipment, ...], list[Notice]]:
+    """Return the project with its mounted files or with refusals, its directories and notices.
 
     Args:
-        directory: The project directory among them.
         deployed: The project as the cluster has it; without services if it is new.
-        is_recreated: All tasks are replaced anyway.
     """
-    binds = [
-        bind
-        for bind in iter_bind_mounts(loaded.project)
-        if bind.mount.source in loaded.local_sources or f"{bind.path}/".startswith(f"{ROOT}/")
-    ]
-    local = {bind.mount.source for bind in binds}
-    sources = _SourceReader(files, directory, local, deployed).sources
+    binds, sources, files = reader.binds, reader.sources, reader.files
+    directory, is_recreated = sources.project_directory, bundle.force_replace
     node_paths = dict(_match_deployed_paths(binds, directory, deployed))
     # The planner must recognize the deployed mounts, or a copy could hide a node's data.
     cluster = ClusterFacts(
@@ -82,7 +70,7 @@ def resolve_bundle_mounts(
     left = {(bind.service.name, bind.mount.target) for bind in iter_bind_mounts(loaded.project)}
     binds = [bind for bind in binds if (bind.service.name, bind.mount.target) in left]
     plan = plan_mounts(loaded.project, loaded.config, sources, cluster, is_recreated=is_recreated)
-    refusals, warnings = [], list(loaded.warnings)
+    refusals, warnings = list(loaded.refusals), list(loaded.warnings)
     for path, live in directories.server_directories.items():
         if sources.read_source(path).has_content:
             text = f"{live.key} is not sent: containers read {live.path} on {live.node}"
@@ -109,7 +97,7 @@ def resolve_bundle_mounts(
         refusals=tuple(refusals),
         warnings=tuple(warnings),
     )
-    return loaded, tuple(shipments)
+    return loaded, tuple(shipments), []
 
 
 def _attach_bundle_versions(
@@ -181,32 +169,47 @@ def _explain(bind: ServiceBindMount, source: MountSource) -> tuple[str, str]:
     )
 
 
-class _SourceReader:
-    """Reads mount sources from a bundle, with the limits that apply to a disk."""
+class BundleSources:
+    """Reads mount sources from a bundle, with the limits that apply to a disk.
+
+    Attributes:
+        binds: The project's bind mounts of local paths.
+    """
 
     def __init__(
-        self, files: BundleFiles, directory: str, local: set[str], deployed: ProjectSpec
+        self, loaded: Loaded, files: BundleFiles, directory: str, deployed: ProjectSpec
     ) -> None:
+        self.binds = [
+            bind
+            for bind in iter_bind_mounts(loaded.project)
+            if bind.mount.source in loaded.local_sources or f"{bind.path}/".startswith(f"{ROOT}/")
+        ]
+        local = {bind.mount.source for bind in self.binds}
         self.sources = LocalMountSources(directory, self._read_source, local)
-        self._files = files
+        self.files = files
         self._deployed_copies = {
             copy.source: copy
             for service in deployed.services
             for copy in (*service.task.container.configs, *service.task.container.secrets)
         }
 
+    def read_files(self, path: str) -> Iterator[tuple[str, bytes]]:
+        """Yield the files at or below a path."""
+        paths = self.files.paths_by_directory.get(path, (path,))
+        return ((one, self.files.files[one].content) for one in paths if one in self.files.files)
+
     def _read_source(self, source: str) -> MountSource:
         path = posixpath.normpath(source)
-        if path in self._files.paths_by_directory:
+        if path in self.files.paths_by_directory:
             return self._read_directory(path)
-        if path not in self._files.files and path not in self._files.omitted:
+        if path not in self.files.files and path not in self.files.omitted:
             return MountSource(MountSourceKind.MISSING, None, "is not among the project's files")
         if obstacle := self._find_obstacle(path):
             return MountSource(MountSourceKind.FILE, None, obstacle)
         return MountSource(MountSourceKind.FILE, {"": self._read_file(path)})
 
     def _read_directory(self, directory: str) -> MountSource:
-        kind, below = MountSourceKind.DIRECTORY, self._files.paths_by_directory[directory]
+        kind, below = MountSourceKind.DIRECTORY, self.files.paths_by_directory[directory]
         paths = [path for path in below if not is_litter(path.removeprefix(directory))]
         if len(paths) > COPIED_DIRECTORY_FILES_MAX:
             return MountSource(kind, None, f"has more than {COPIED_DIRECTORY_FILES_MAX} files")
@@ -223,13 +226,13 @@ class _SourceReader:
         return MountSource(MountSourceKind.EMPTY_DIRECTORY if is_empty else kind, files)
 
     def _find_obstacle(self, path: str) -> str:
-        if path in self._files.omitted:
-            return self._files.omitted[path]
-        is_large = len(self._files.files[path].content) > CONFIG_OR_SECRET_BYTES_MAX
+        if path in self.files.omitted:
+            return self.files.omitted[path]
+        is_large = len(self.files.files[path].content) > CONFIG_OR_SECRET_BYTES_MAX
         return f"is larger than {CONFIG_OR_SECRET_BYTES_MAX // 1000} kB" if is_large else ""
 
     def _read_file(self, path: str) -> LocalFile:
-        file = self._files.files[path]
+        file = self.files.files[path]
         old = self._deployed_copies.get(self.sources.make_config_key(path))
         if old is None or not (old.uid.isdecimal() and old.gid.isdecimal()):
             old = FileMount("", "", "0", "0", 0o444)

@@ -7,7 +7,6 @@ It may write an error at either point.
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import os
 import pickle
 import resource
@@ -32,7 +31,6 @@ from dray.utils.priority import BULK_NICENESS
 
 MEMORY_BYTES_MAX: Final = 512 * 2**20
 PROJECT_BYTES_MAX: Final = 4_000_000  # a dry run goes to the leader in one message
-_WARNINGS_MAX: Final = 50
 
 
 def main() -> None:
@@ -55,14 +53,14 @@ def _serve(bundle: ComposeBundle) -> None:
         loaded = convert_bundle(bundle, _fetch_deployed, resolver)
         if to_proto(loaded.project, spec_pb2.ProjectSpec).ByteSize() > PROJECT_BYTES_MAX:
             raise build_limit_error(f"{PROJECT_BYTES_MAX // 1_000_000} MB as a project")
-        _write_message(dataclasses.replace(loaded, warnings=loaded.warnings[:_WARNINGS_MAX]))
+        _write_message(loaded)
         return
     raise build_limit_error(f"{MEMORY_BYTES_MAX // 2**20} MiB of memory to load")
 
 
-def _fetch_deployed(name: str) -> tuple[ProjectSpec, frozenset[str]]:
+def _fetch_deployed(name: str) -> ProjectSpec:
     _write_message(name)
-    deployed: tuple[ProjectSpec, frozenset[str]] = _read_message()
+    deployed: ProjectSpec = _read_message()
     return deployed
 
 

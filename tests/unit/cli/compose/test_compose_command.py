@@ -14,7 +14,6 @@ from dray.cli.views.compose.events import EventTracker
 from dray.cli.views.compose.formats import format_duration, format_rows, format_size
 from dray.compose import Build
 from dray.deploy.images.build_command import make_build_command, override_build
-from dray.deploy.recreation import hold_idle_services, keep_deployed_services, list_scaled_up
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.rollout.starts import StartTracker
 from dray.errors import UsageError
@@ -28,6 +27,11 @@ from dray.model import (
     ProjectSpec,
     ServiceMode,
     ServiceModeKind,
+)
+from dray.scheduler.features.projects.pipeline.core.recreation import (
+    hold_idle_services,
+    keep_deployed_services,
+    list_scaled_up,
 )
 from dray.views import ObjectChange, RolloutState, SlotState, Task
 from tests.support.builders import a_record, a_service, a_slot, task_id

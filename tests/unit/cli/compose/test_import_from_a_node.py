@@ -14,11 +14,11 @@ from dray.cli.workflows.takeover.node_files import NodeFiles
 from dray.cli.workflows.takeover.views import TakeoverPlanView
 from dray.deploy.files import FileSelection
 from dray.deploy.local_files import resolve_local_mounts
-from dray.deploy.notice_log import NoticeLog
 from dray.deploy.options import DeployOptions
 from dray.model import Mount, MountKind
 from dray.node.features.takeovers.host_files import read_host_file
 from dray.node.runtime.docker.core.compose import summarize_projects
+from dray.scheduler.features.projects.pipeline.core.notice_log import NoticeLog
 from dray.scheduler.features.takeovers.core.plan import plan_takeover
 from dray.views import (
     ComposeContainer,

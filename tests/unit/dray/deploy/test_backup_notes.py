@@ -5,7 +5,10 @@ from __future__ import annotations
 import pytest
 
 from dray.deploy.deployment import select_services
-from dray.deploy.notes import list_backup_notes, list_unprotected_databases
+from dray.scheduler.features.projects.pipeline.core.notes import (
+    list_backup_notes,
+    list_unprotected_databases,
+)
 from tests.unit.dray.compose.loading import load_project
 
 DATA = "/var/lib/postgresql/data"

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from dray.deploy.run_overrides import RunOverrides
-from dray.deploy.run_plan import plan_run
 from dray.errors import FailedPrecondition, UsageError
 from dray.model import FileMount, Mount, MountKind, ProjectSpec, SecretSpec, VolumeSpec
+from dray.scheduler.features.projects.pipeline.core.run_plan import plan_run
 from tests.support.builders import a_container, a_service
 
 CONTAINER = replace(

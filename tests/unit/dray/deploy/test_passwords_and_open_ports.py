@@ -10,9 +10,9 @@ import pytest
 from dray.cli.views.changes import DiffView
 from dray.deploy.images import docker_client
 from dray.deploy.images.build_command import BuildCommand
-from dray.deploy.notes import hide_values
-from dray.deploy.open_ports import list_open_databases
 from dray.errors import FailedPrecondition
+from dray.scheduler.features.projects.pipeline.core.notes import hide_values
+from dray.scheduler.features.risks.core.open_ports import list_open_databases
 from dray.scheduler.state.core.changes import service_changes
 from dray.views import ChangeKind, ServiceChange, SpecChange
 from dray.views.text import change_lines, format_difference

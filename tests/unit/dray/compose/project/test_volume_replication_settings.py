@@ -13,8 +13,11 @@ from dray.compose.export import export_project
 from dray.compose.schema.json_schema import compose_schema
 from dray.convert import from_bytes, to_bytes
 from dray.data.replication import find_failover_groups, is_sent_continuously
-from dray.deploy.notes import list_replication_notes, list_unprotected_databases
 from dray.model import VolumeLoss, VolumeSpec
+from dray.scheduler.features.projects.pipeline.core.notes import (
+    list_replication_notes,
+    list_unprotected_databases,
+)
 from dray.views import Replica, ReplicatedVolume
 from tests.support.json_schema import violations
 from tests.unit.dray.compose.loading import load_project, load_text

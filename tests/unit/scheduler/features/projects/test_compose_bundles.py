@@ -18,7 +18,7 @@ def convert(files, deployed=None, **options):
     """Return the loaded bundle of files that are given as text by path."""
     listed = [ProjectFile(path, text.encode()) for path, text in files.items()]
     return convert_bundle(
-        ComposeBundle(listed, **options), lambda name: (deployed or ProjectSpec(name), frozenset())
+        ComposeBundle(listed, **options), lambda name: deployed or ProjectSpec(name)
     )
 
 
@@ -41,7 +41,7 @@ def test_a_bundle_loads_overrides_includes_variables_profiles_and_secrets():
     project = loaded.project
     assert [spec.task.container.image.reference for spec in project.services] == ["db", "app:2"]
     assert (project.name, project.secrets[0].content) == ("shop", b"hush")
-    assert loaded.source.files == ("compose.yaml", "compose.override.yaml")
+    assert loaded.submission.source.files == ("compose.yaml", "compose.override.yaml")
     assert loaded.positions["services.db.image"].file == "db.yaml"
 
 
@@ -110,7 +110,7 @@ def test_a_relative_bind_mount_keeps_the_host_path_of_the_deployed_service(files
     deployed = convert_service("image: web, volumes: ['/srv/shop/data:/x']").project
     loaded = convert_service("image: web, volumes: ['./data:/x']", files, deployed)
     assert loaded.project == deployed
-    assert bool(loaded.warnings) is bool(files)
+    assert bool(loaded.submission.files.notices) is bool(files)
 
 
 def test_a_service_with_build_but_no_image_is_refused():

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dray.deploy.host_notes import check_host_assumptions
 from dray.model import NodeCondition, ServiceKey
+from dray.scheduler.features.projects.pipeline.core.host_notes import check_host_assumptions
 from dray.scheduler.planning.rebalance import unmovable_services
 from dray.scheduler.planning.reconcile.data.host_groups import get_host_ties
 from tests.contract.reconcile.world import World

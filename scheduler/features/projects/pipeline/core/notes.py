@@ -1,17 +1,17 @@
-"""Reports on a deployment's files, backups, replication and restarts. Pure.
+"""Reports on a deployment's backups, replication and restarts. Pure.
 
 Values that may come from an encrypted env file are hidden.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
 from dray.cluster.directories import is_directory_key
-from dray.cluster.notices import VARIABLE_KINDS, Notice, NoticeKind
-from dray.compose import Loaded
+from dray.cluster.notices import Notice, NoticeKind
+from dray.compose.changes.diff import Change, diff_backups, diff_replication
 from dray.data.backups import find_source_problem, merge_backups, normalize_volume
 from dray.data.databases import find_database_mounts
 from dray.model import (
@@ -25,12 +25,7 @@ from dray.model import (
 )
 from dray.templates.swarm import could_expand_to
 from dray.utils.secret_text import HIDDEN, PUBLIC_PATHS
-from dray.views import ServiceChange, SpecChange
-lazy from dray.compose.changes.diff import Change, diff_backups, diff_replication
-
-if TYPE_CHECKING:
-    from dray.views import ReplicatedVolume
-
+from dray.views import FileFacts, ReplicatedVolume, ServiceChange, SpecChange
 
 _BACKUP_HINT: Final = "run `dray cluster protect`, or add x-dray.backup"
 
@@ -49,22 +44,6 @@ class ProtectedSources:
 
 
 _NOTHING_PROTECTED: Final = ProtectedSources()
-
-
-def list_file_notices(loaded: Loaded) -> list[Notice]:
-    """Return the loader's warnings, and the keys that have no effect."""
-    ignored = (  # some flags read these two
-        replace(problem, kind=NoticeKind.IGNORED_KEY)
-        for problem in loaded.ignored
-        if not problem.path.endswith((".attach", ".develop"))
-    )
-    notices = []
-    for problem in (*loaded.warnings, *ignored):
-        # Not the position, which differs between checkouts.
-        is_named = problem.kind in VARIABLE_KINDS
-        subject = problem.path if is_named else str(replace(problem, position=None))
-        notices.append(Notice(problem.kind, subject, str(problem)))
-    return notices
 
 
 def list_backup_notes(
@@ -183,42 +162,30 @@ def list_replication_notes(
 
 
 def list_lifecycle_notices(
-    deployed: ProjectSpec | None, project: ProjectSpec, config: Mapping[str, Any]
+    deployed: ProjectSpec | None, project: ProjectSpec, files: FileFacts
 ) -> list[Notice]:
     """Return the notices about jobs, hooks, and restart policies that are implied or dropped."""
     known = {service.name: service for service in deployed.services} if deployed else {}
+    without_restart, implied_jobs = set(files.without_restart), set(files.implied_jobs)
     notices = []
     for service in project.services:
-        written, old = config["services"].get(service.name, {}), known.get(service.name)
-        is_job = service.mode.kind in JOB_KINDS
-        kinds = []
-        has_mode = bool((written.get("deploy") or {}).get("mode"))
-        if is_job and written and not has_mode and not service.dray.schedule:
-            kinds.append(NoticeKind.JOB)  # only `service_completed_successfully` has made it one
-        if old and _is_restarted(old) and not (_is_restarted(service) or _states_restart(written)):
-            kinds.append(NoticeKind.NO_LONGER_RETRIED if is_job else NoticeKind.NO_LONGER_RESTARTED)
-        if has_implied_restart(service, config):
-            kinds.append(NoticeKind.IMPLIED_RESTART)
+        old, is_job = known.get(service.name), service.mode.kind in JOB_KINDS
+        kinds = [NoticeKind.JOB] if service.name in implied_jobs else []
+        if service.name in without_restart:
+            if old and _is_restarted(old) and not _is_restarted(service):
+                kinds.append(
+                    NoticeKind.NO_LONGER_RETRIED if is_job else NoticeKind.NO_LONGER_RESTARTED
+                )
+            if service.task.restart.condition is RestartCondition.ANY:
+                kinds.append(NoticeKind.IMPLIED_RESTART)
         if service.task.container.pre_stop:
             kinds.append(NoticeKind.PRE_STOP)
         notices += [Notice(kind, service.name, is_deployed=old is not None) for kind in kinds]
     return notices
 
 
-def has_implied_restart(service: ServiceSpec, config: Mapping[str, Any]) -> bool:
-    """Return whether a service always restarts although its file sets no restart policy."""
-    is_stated = _states_restart(config["services"].get(service.name, {}))
-    return service.task.restart.condition is RestartCondition.ANY and not is_stated
-
-
 def _is_restarted(service: ServiceSpec) -> bool:
     return service.task.restart.condition is not RestartCondition.NONE
-
-
-def _states_restart(written: Mapping[str, Any]) -> bool:
-    """Return whether a service's entry in its file says which exits cause a restart."""
-    policy = (written.get("deploy") or {}).get("restart_policy") or {}
-    return bool(written.get("restart") or policy.get("condition"))
 
 
 def hide_values(change: ServiceChange) -> ServiceChange:

@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from dray.cluster.litter import is_copied_litter
+from dray.cluster.revisions import list_file_keys
 from dray.model import FileMount, ProjectSpec, ServiceSpec
 from dray.views import ServiceChange
-lazy from dray.cluster.revisions import list_file_keys
 
 
 def force_replacement(

@@ -15,37 +15,40 @@ from dray.cluster.notices import (
     DIGEST_BYTES,
     Importance,
     Notice,
-    format_notices,
+    NoticeKind,
+    group_notices,
     is_variable_digest,
 )
 from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.model import ProjectSource
+from dray.views import DeployNotice, FileNotice, Submission
 
 _MARKER: Final = bytes(DIGEST_BYTES)  # tells a deployment without notices from an unknown one
 _FIELD_OVERHEAD_BYTES: Final = 3  # protobuf's tag and length
+
+
+def parse_notice(sent: FileNotice) -> Notice:
+    """Return a submitted notice; a later release may have more kinds."""
+    kind = NoticeKind.__members__.get(sent.kind, NoticeKind.FILE)
+    return Notice(kind, sent.subject, sent.text, sent.cause, sent.is_deployed)
 
 
 class NoticeLog:
     """The notices of one deployment."""
 
     def __init__(
-        self, warn: Callable[[str], None], *, shows_all: bool = False, shows_details: bool = False
+        self,
+        emit: Callable[[DeployNotice], None],
+        submission: Submission,
+        deployed: ProjectSource | None,
     ) -> None:
-        """Report to `warn`; with `shows_all` also what is not new, and with either the details."""
-        self._warn, self._shows_all, self._shows_details = warn, shows_all, shows_details
-        self._stored: set[bytes] = set()
+        """Report to `emit` what is new since the deployment of the source `deployed`."""
+        self._emit = emit
+        self._shows_all, self._shows_details = submission.all_notices, submission.shows_details
+        stored = deployed.notice_digests if deployed and submission.remembers_notices else b""
+        self._stored = {stored[i : i + DIGEST_BYTES] for i in range(0, len(stored), DIGEST_BYTES)}
         self._notices: list[Notice] = []
         self._reported_count = 0
-
-    @property
-    def is_brief(self) -> bool:
-        """Whether details are left out."""
-        return not (self._shows_all or self._shows_details)
-
-    def recall(self, source: ProjectSource | None) -> None:
-        """Take note of what the project's last deployment has stored."""
-        stored = source.notice_digests if source else b""
-        self._stored = {stored[i : i + DIGEST_BYTES] for i in range(0, len(stored), DIGEST_BYTES)}
 
     def add(self, notices: Iterable[Notice]) -> None:
         """Keep notices for the next `report`."""
@@ -54,8 +57,14 @@ class NoticeLog:
     def report(self) -> None:
         """Report the notices that were added since the last call."""
         pending, self._reported_count = self._notices[self._reported_count :], len(self._notices)
-        for line in format_notices(filter(self._is_shown, pending), is_complete=self._shows_all):
-            self._warn(line)
+        shown = filter(self._is_shown, pending)
+        for kind, text in group_notices(shown, is_complete=self._shows_all):
+            self._emit(DeployNotice(text, kind.value.label, kind.name.lower()))
+
+    def warn(self, text: str, *, field: str = "") -> None:
+        """Report a warning that is never remembered, or a note if it begins with "note: "."""
+        label = "note" if text.startswith("note: ") else "warning"
+        self._emit(DeployNotice(text.removeprefix("note: "), label, field=field))
 
     def is_new(self, notice: Notice) -> bool:
         """Return whether the project's last deployment did not have a notice."""
@@ -63,7 +72,7 @@ class NoticeLog:
 
     def count_hidden(self) -> int:
         """Return how many more lines `--notes` would print."""
-        return len(format_notices(item for item in self._notices if not self._is_shown(item)))
+        return len(group_notices(item for item in self._notices if not self._is_shown(item)))
 
     def record_in(
         self, source: ProjectSource, later: Iterable[Notice] = (), *, is_partial: bool = False

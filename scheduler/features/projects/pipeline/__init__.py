@@ -1,0 +1,1 @@
+"""Makes every release: checks and warns, chooses images, and writes."""

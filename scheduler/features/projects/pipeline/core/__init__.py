@@ -1,0 +1,1 @@
+"""Decides what a submission deploys, and what its user is told. Pure."""
