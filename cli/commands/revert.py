@@ -1,4 +1,4 @@
-"""Roll a service back to its last working revision, or undo the last `dray up` of a project."""
+"""Roll a service or a project back to the last release that served well."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from dray.cli.base.targets import add_project_flags, parse_target, project_from_
 from dray.errors import UsageError
 lazy from dray.client import Write
 lazy from dray.deploy.images.previous_images import keep_reverted_images
+lazy from dray.views import ChangeKind
+lazy from dray.views.text import format_commit
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -23,8 +25,9 @@ if TYPE_CHECKING:
 EXAMPLES = {
     "dray revert shop/web": "roll back to the last revision that worked",
     "dray revert shop/web 3": "roll back to revision 3",
-    "dray revert -p shop": "undo the last `dray up` of shop",
-    "dray revert -p shop --with-data": "also undo its database migration",
+    "dray revert -p shop": "roll all of shop back to the last release that worked",
+    "dray revert -p shop --release 7 --dry-run": "see what a return to release 7 would change",
+    "dray revert -p shop --with-data": "also undo a database migration",
 }
 
 _SECRETS_SHOWN_MAX = 10
@@ -36,23 +39,36 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "service",
         nargs="?",
         metavar="[PROJECT/]SERVICE",
-        help="without one, the last `dray up` of the project named by -p is undone",
+        help="without one, the project named by -p is reverted",
     )
     parser.add_argument(
         "revision",
         nargs="?",
         type=parse_revision,
-        help="default: the last different one that served; see `dray history`",
+        help="default: the last one that served well; see `dray history SERVICE`",
     )
+    parser.add_argument(
+        "--release",
+        type=_parse_release,
+        metavar="NUMBER",
+        help="the project's release; default: the last one that served well; see `dray history`",
+    )
+    parser.add_argument("--dry-run", action="store_true", help="only show what would change")
     parser.add_argument(
         "--with-data",
         action="store_true",
-        help="also return the project's replicated volumes to their data from before that `up`",
+        help="also return replicated volumes to their data from the end of that release",
     )
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     add_project_flags(parser)
     add_wait_flags(parser)
     add_format_flag(parser)
+
+
+def _parse_release(text: str) -> int:
+    if not text.isdecimal() or len(text) > 18 or not int(text):
+        raise argparse.ArgumentTypeError(f"{text[:40]!r} is not the number of a release")
+    return int(text)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -64,8 +80,17 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             "--with-data reverts a whole project, because its services share the data",
             hint="use `dray revert -p PROJECT --with-data`",
         )
+    if args.release and args.service is not None:
+        raise UsageError(
+            "--release reverts a whole project",
+            hint="use `dray revert -p PROJECT --release NUMBER`, or `dray revert SERVICE REVISION`",
+        )
+    args.detach |= args.dry_run
     revert = _revert_project if args.service is None else _revert_service
-    return asyncio.run(revert(args, context))
+    status = asyncio.run(revert(args, context))
+    if args.dry_run:
+        context.warn("this was a dry run; nothing was changed")
+    return status
 
 
 async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -81,11 +106,25 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
             return list(filter(None, [(await revert(Write(dry_run=True))).service]))
 
         images = await keep_reverted_images(client, name.project, preview(), context.warn)
-        reply = await revert(Write(running_images=images))
+        reply = await revert(Write(dry_run=args.dry_run, running_images=images))
         print_warnings(context, reply.header)
+        if reply.to_revision and reply.service:  # an older scheduler does not name it
+            is_unchanged = reply.service.kind is ChangeKind.UNCHANGED
+            target = f"revision {reply.to_revision}"
+            _print_target(
+                context, f"{name.project}/{name.service}", target, is_unchanged=is_unchanged
+            )
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
         return await report_changes_and_wait(client, context, args, name.project, view)
+
+
+def _print_target(context: Context, subject: str, target: str, *, is_unchanged: bool) -> None:
+    if is_unchanged:
+        context.warn(f"nothing to change: {subject} has the content of {target} already")
+        context.warn("to go back further, name a number from `dray history`")
+    else:
+        context.warn(f"{subject} returns to {target}")
 
 
 async def _revert_directories(client: Client, context: Context, before: ProjectSpec) -> None:
@@ -111,30 +150,39 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
     if not project:
         raise UsageError(
             "no service or project is named",
-            hint="`dray revert PROJECT/SERVICE` reverts one service, `dray revert -p PROJECT` "
-            "undoes the last `dray up`",
+            hint="`dray revert PROJECT/SERVICE` reverts one service, `dray revert -p PROJECT` all "
+            "of them",
         )
     async with open_client(context) as client:
         reply: RevertProjectResponse | RevertProjectDataResponse
+        is_unchanged, commit = False, None
         if args.with_data:
+            confirm = partial(require_confirmation, args, context)
             reply = await revert_with_data(
-                client, context, project, lambda text: require_confirmation(args, context, text)
+                client, context, project, confirm, to_release=args.release, is_dry_run=args.dry_run
             )
         else:
             before = (await client.get_project(project, with_environment=False)).spec
+            revert = partial(client.revert_project, project, to_release=args.release)
 
             async def preview() -> tuple[ServiceChange, ...]:
-                return (await client.revert_project(project, Write(dry_run=True))).services
+                return (await revert(Write(dry_run=True))).services
 
             images = await keep_reverted_images(client, project, preview(), context.warn)
-            reply = await client.revert_project(project, Write(running_images=images))
-            if before is not None and any(volume.local for volume in before.volumes):
+            reply = await revert(Write(dry_run=args.dry_run, running_images=images))
+            is_unchanged, commit = reply.is_unchanged, reply.commit
+            if before and not args.dry_run and any(volume.local for volume in before.volumes):
                 await _revert_directories(client, context, before)
         print_warnings(context, reply.header)
-        kept = (
-            f" ({', '.join(reply.kept_secrets[:_SECRETS_SHOWN_MAX])})" if reply.kept_secrets else ""
-        )
-        data = "" if args.with_data else ", and so does the data in volumes"
-        context.warn(f"secrets{kept} stay at their current values{data}")
+        if reply.to_release:  # an older scheduler does not name it
+            origin = f", commit {format_commit(commit, with_subject=True)}" if commit else ""
+            target = f"release {reply.to_release}{origin}"
+            _print_target(context, project, target, is_unchanged=is_unchanged)
+        if not is_unchanged:
+            names = ", ".join(reply.kept_secrets[:_SECRETS_SHOWN_MAX])
+            data = "" if args.with_data else ", and so does the data in volumes"
+            context.warn(
+                f"secrets{f' ({names})' if names else ''} stay at their current values{data}"
+            )
         view = ChangesView(project, reply.revision, reply.services)
         return await report_changes_and_wait(client, context, args, project, view)

@@ -8,6 +8,7 @@ from dataclasses import asdict, replace
 from typing import Final
 
 from dray.cli.views.problems import problem_to_json
+from dray.cli.views.tasks import commit_to_json
 from dray.cli.views.text import format_age, format_timestamp
 from dray.cluster.problem_groups import ProblemGroup, describe_sites, group_problems
 from dray.utils.terminal_text import escape_line
@@ -192,6 +193,7 @@ def _diagnosed_to_json(problem: Problem) -> dict[str, object]:
             "by": change.by,
             "differences": list(change.differences),
             "omitted": change.omitted,
+            "commit": commit_to_json(change.commit),
         },
         "log_lines": list(problem.log_lines),
         "actions": list(map(asdict, problem.actions)),

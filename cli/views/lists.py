@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.views.encryption_and_nat import describe_paths, paths_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.taints import taints_to_json
-from dray.cli.views.tasks import task_revision
+from dray.cli.views.tasks import commit_to_json, task_revision
 from dray.cli.views.text import (
     FAILING_STATES,
     capacity_to_json,
@@ -22,10 +22,10 @@ from dray.cli.views.text import (
     list_faults,
     ports_to_json,
 )
-from dray.cluster.revisions import list_changed_files, may_have_served_traffic
+from dray.cluster.revisions import judge_revisions, list_changed_files, may_have_served_traffic
 from dray.images import abbreviate_digests
-from dray.model import ContentKind, ContentRef, Event, ServiceRecord
-from dray.views.text import enum_name, format_ports, format_slot_counts, pluralize
+from dray.model import ContentKind, ContentRef, Event, RevisionOutcome, ServiceRecord
+from dray.views.text import enum_name, format_commit, format_ports, format_slot_counts, pluralize
 
 if TYPE_CHECKING:
     from dray.views import GossipMember, Node, Orphan, Project, Rollout, SlotStateCount, Task
@@ -295,10 +295,11 @@ class HistoryView:
     def table(self) -> Table:
         """Return one row per revision."""
         return Table(
-            ("REVISION", "AGE", "BY", "IMAGE", "REPLICAS", "NOTE"),
+            ("REVISION", "RELEASE", "AGE", "BY", "IMAGE", "REPLICAS", "NOTE"),
             tuple(
                 (
                     str(revision.revision),
+                    str(revision.release or ""),
                     format_age(revision.created_unix_s, self.now_s),
                     revision.by,
                     abbreviate_digests(revision.spec.pinned_image.reference),
@@ -308,7 +309,7 @@ class HistoryView:
                 for revision in self.revisions
             ),
             has_notes_column=True,
-            optional_columns=("BY", "IMAGE"),
+            optional_columns=("BY", "RELEASE", "IMAGE"),
         )
 
     def _revision_notes(self, record: ServiceRecord) -> list[str]:
@@ -330,10 +331,10 @@ class HistoryView:
         if changed := self._list_new_files(record):
             more = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
             notes.append(f"changed {changed[0]}{more}")
-        if record.git_commit:
-            notes.append(f"commit {record.git_commit[:8]}")
         if record.reverted_from:
             notes.append(f"reverted to {record.reverted_from}")
+        if record.source_commit:
+            notes.append(f"commit {format_commit(record.source_commit, with_subject=True)}")
         return notes
 
     def _list_new_files(self, record: ServiceRecord) -> list[str]:
@@ -356,7 +357,8 @@ class HistoryView:
         return shares[0] if shares else None
 
     def _is_failed(self, record: ServiceRecord) -> bool:
-        return record.outcome.name == "FAILED" or bool(self._describe_failed_rollout(record))
+        outcomes = (record.outcome, judge_revisions(self.revisions)[record.revision])
+        return RevisionOutcome.FAILED in outcomes or bool(self._describe_failed_rollout(record))
 
     def _describe_failed_rollout(self, record: ServiceRecord) -> str:
         """Return what became of the update to a revision that has failed; else an empty text."""
@@ -375,6 +377,8 @@ class HistoryView:
                 "created": format_timestamp(revision.created_unix_s),
                 "by": revision.by,
                 "git_commit": revision.git_commit,
+                "commit": commit_to_json(revision.source_commit),
+                "release": revision.release or None,
                 "image": revision.spec.task.container.image.reference,
                 "image_digest": revision.spec.image_pin.digest if revision.spec.image_pin else None,
                 "files": {

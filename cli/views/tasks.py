@@ -14,11 +14,12 @@ from dray.cli.views.text import (
     task_state_label,
 )
 from dray.images import abbreviate_digests
-from dray.views.text import enum_name, format_ports
+from dray.views.text import enum_name, format_commit, format_ports
 lazy from dray.cli.views.tables import Table
 lazy from dray.cluster.crash_loops import describe_interruption, restart_count
 
 if TYPE_CHECKING:
+    from dray.model import GitCommit
     from dray.views import Task
 
 
@@ -30,28 +31,38 @@ class TasksView:
     now_s: float
 
     def table(self) -> Table:
-        """Return one row per slot."""
+        """Return one row per slot; commits get a column if any is known."""
+        has_commits = any(task.commit for task in self.tasks)
         return Table(
             (
-                *("REPLICA", "STATE", "NODE", "REV", "SINCE", "RESTARTS"),
+                *(
+                    "REPLICA",
+                    "STATE",
+                    "NODE",
+                    "REV",
+                    *["COMMIT"] * has_commits,
+                    "SINCE",
+                    "RESTARTS",
+                ),
                 *("PORTS", "IMAGE", "ADDRESS", "REASON"),
             ),
-            tuple(self._table_row(task) for task in self.tasks),
+            tuple(self._table_row(task, with_commit=has_commits) for task in self.tasks),
             has_notes_column=True,
-            optional_columns=("ADDRESS", "REV", "IMAGE", "PORTS"),
+            optional_columns=("ADDRESS", "REV", "IMAGE", "PORTS", *["COMMIT"] * has_commits),
             failing_cells=frozenset(
                 (number, "STATE") for number, task in enumerate(self.tasks) if _is_failing(task)
             ),
             empty_text="no containers",
         )
 
-    def _table_row(self, task: Task) -> tuple[str, ...]:
+    def _table_row(self, task: Task, *, with_commit: bool) -> tuple[str, ...]:
         slot, observed = task.slot, task.observed
         return (
             f"{slot.project}/{slot.service}.{slot.slot}",
             format_state_with_health(task),
             task.node_name,
             str(task_revision(task) or ""),
+            *[format_commit(task.commit)] * with_commit,
             format_age(observed.since_unix_s, self.now_s) if observed else "",
             str(task_restart_count(task)) if observed else "",
             format_ports(task.ports),
@@ -88,6 +99,7 @@ class TasksView:
             "is_replaced": task.is_replaced,
             "interruption": observed.interruption if observed else "",
             "urls": list(task.urls),
+            "commit": commit_to_json(task.commit),
         }
 
     def list_url_lines(self) -> list[str]:
@@ -151,3 +163,10 @@ def to_docker_state(task: Task) -> str:
         case "COMPLETED" | "FAILED":
             return "restarting" if task.observed and task.observed.next_attempt_unix_s else "exited"
     return ""
+
+
+def commit_to_json(commit: GitCommit | None) -> dict[str, object] | None:
+    """Return a git commit as a JSON value."""
+    if commit is None:
+        return None
+    return {"id": commit.id, "subject": commit.subject, "has_changes": commit.has_changes}

@@ -17,7 +17,7 @@ from dray.cli.dashboard.core.styled_text import strip_control_characters
 from dray.cli.views.addresses import describe_route
 from dray.cli.views.text import format_age, format_timestamp
 from dray.names import run_name
-from dray.views.text import pluralize
+from dray.views.text import format_commit, pluralize
 
 CHART_WIDTH: Final = 400  # SVG units; the page scales it
 CHART_HEIGHT: Final = 170
@@ -56,6 +56,7 @@ _ENVIRONMENT: Final = jinja2.Environment(
 _ENVIRONMENT.globals.update(
     url=_build_url,
     format_age=format_age,
+    format_commit=format_commit,
     format_timestamp=format_timestamp,
     pluralize=pluralize,
     run_name=run_name,

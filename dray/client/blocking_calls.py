@@ -68,6 +68,7 @@ class BlockingCalls(BlockingCore):
     list_projects = wrap_call(Client.list_projects)
     list_protected_volumes = wrap_call(Client.list_protected_volumes)
     list_registry_logins = wrap_call(Client.list_registry_logins)
+    list_releases = wrap_call(Client.list_releases)
     list_replicated_volumes = wrap_call(Client.list_replicated_volumes)
     list_revisions = wrap_call(Client.list_revisions)
     list_risks = wrap_call(Client.list_risks)

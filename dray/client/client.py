@@ -715,6 +715,11 @@ class Client(
         request = cluster_pb2.RemoveSyncRequest(project=project)
         return await self._call_write(request, write, views.RemoveSyncResponse)
 
+    async def list_releases(self, project: str) -> views.ListReleasesResponse:
+        """Return the kept releases of a project, newest first."""
+        request = cluster_pb2.ListReleasesRequest(project=project)
+        return await self._list_with_retries(request, views.ListReleasesResponse, "releases")
+
     async def list_revisions(
         self, project: str, service: str, *, with_image_check: bool = False
     ) -> views.ListRevisionsResponse:
@@ -749,7 +754,7 @@ class Client(
     ) -> views.RevertServiceResponse:
         """Roll a service back: create a new revision with the spec of an older one.
 
-        Without a number it is that of the last different revision that served.
+        Without a number it is the last one that served and was not reverted. The replicas stay.
         `write.if_revision` is the service's revision number.
         """
         request = cluster_pb2.RevertServiceRequest(
@@ -758,10 +763,12 @@ class Client(
         return await self._call_write(request, write, views.RevertServiceResponse)
 
     async def revert_project(
-        self, project: str, write: Write = DEFAULT_WRITE
+        self, project: str, write: Write = DEFAULT_WRITE, *, to_release: int | None = None
     ) -> views.RevertProjectResponse:
-        """Undo the last apply of a project in one write; secrets keep their current values."""
-        request = cluster_pb2.RevertProjectRequest(project=project)
+        """Return a project to a release, or to the last good one; secrets and replicas stay."""
+        if to_release:  # a scheduler without releases fails here; it would ignore the number
+            await self.list_releases(project)
+        request = cluster_pb2.RevertProjectRequest(project=project, to_release=to_release)
         return await self._call_write(request, write, views.RevertProjectResponse)
 
     async def promote_service(

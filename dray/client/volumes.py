@@ -306,11 +306,19 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         return await self._call(request, views.SnapshotProjectResponse)
 
     def revert_project_data(
-        self, project: str, write: Write = DEFAULT_WRITE, *, snapshot_id: str = ""
+        self,
+        project: str,
+        write: Write = DEFAULT_WRITE,
+        *,
+        snapshot_id: str = "",
+        to_release: int | None = None,
     ) -> AsyncGenerator[views.RevertProjectDataResponse]:
-        """Undo the last apply of a project, with the data of its replicated volumes."""
+        """Return a project to an earlier release, with the data of its replicated volumes."""
         request = cluster_pb2.RevertProjectDataRequest(
-            write=self._encode_write_options(write), project=project, snapshot_id=snapshot_id
+            write=self._encode_write_options(write),
+            project=project,
+            snapshot_id=snapshot_id,
+            to_release=to_release,
         )
         return self._follow_operation(request, views.RevertProjectDataResponse)
 

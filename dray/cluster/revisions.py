@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
+from itertools import dropwhile
+from typing import Final
 
+from dray.cluster.crash_loops import SHORT_RUN_MAX_S
 from dray.cluster.route_locks import keep_restrictions
 from dray.model import (
     ContentKind,
@@ -12,19 +15,27 @@ from dray.model import (
     LocalPlace,
     RevisionOutcome,
     ServiceRecord,
+    ServiceRevision,
     ServiceSpec,
     VolumeLoss,
 )
+
+DECIDED: Final = frozenset({RevisionOutcome.SERVED, RevisionOutcome.FAILED})
+MAY_SERVE: Final = frozenset({RevisionOutcome.SERVED, RevisionOutcome.UNKNOWN})
+# Containers that had run for less when the next change came may have been in a crash loop already.
+LATE_FAILURE_S: Final = SHORT_RUN_MAX_S
 
 
 def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     """Return an older specification as a revert deploys it.
 
-    The restart counter never decreases, or no task would be replaced. `volume_loss: accept` is not
-    restored: the user who removed it no longer accepts data loss. For the same reason, a duration
-    is never restored or raised, and `wait` never gives way to the cluster's default. Nor does a
-    revert open a closed route.
+    The replicas stay. The restart counter never decreases, or no task would be replaced.
+    `volume_loss: accept` is not restored: the user who removed it no longer accepts data loss. For
+    the same reason, a duration is never restored or raised, and `wait` never gives way to the
+    cluster's default. Nor does a revert open a closed route.
     """
+    if older.mode.kind is newest.mode.kind:
+        older = older.scaled(min(newest.scale, 1) if older.dray.singleton else newest.scale)
     is_same_tag = older.task.container.image == newest.task.container.image
     if older.image_pin is None and is_same_tag and older.has_pin_of(newest):
         older = replace(older, image_pin=newest.image_pin)  # it ran that image before it was pinned
@@ -83,41 +94,68 @@ def has_same_content(one: ServiceRecord, other: ServiceRecord) -> bool:
     return is_same_spec and not list_changed_files(one.files, other.files)
 
 
-def may_have_served_traffic(record: ServiceRecord, kept: Sequence[ServiceRecord]) -> bool:
-    """Return whether a revision served, or may have.
+def group_by_content(kept: Iterable[ServiceRecord]) -> list[list[ServiceRecord]]:
+    """Group the consecutive revisions of a service that have the same content."""
+    groups: list[list[ServiceRecord]] = []
+    for record in kept:
+        if groups and has_same_content(groups[-1][-1], record):
+            groups[-1].append(record)
+        else:
+            groups.append([record])
+    return groups
 
-    One that was replaced early, by scaling for example, has if its tasks served under another
-    number among `kept`.
+
+def judge_revisions(kept: Sequence[ServiceRecord]) -> dict[ServiceRevision, RevisionOutcome]:
+    """Return what became of each revision's content; `kept` has the newest first.
+
+    The last verdict about a content counts, so a crash loop that began after scaling is a failure
+    of the revision before it too.
     """
-    if record.outcome is RevisionOutcome.NEVER_SERVED:
-        served = (other for other in kept if other.outcome is RevisionOutcome.SERVED)
-        return any(other.spec.keeps_tasks_of(record.spec) for other in served)
-    return record.outcome is not RevisionOutcome.FAILED
+    verdicts: dict[ServiceRevision, RevisionOutcome] = {}
+    later: ServiceRecord | None = None
+    for group in group_by_content(kept):
+        outcomes = [record.outcome for record in group if not record.spec.is_stopped]
+        if later is not None and later.spec.keeps_tasks_of(group[0].spec):  # changed in place
+            is_soon = later.created_unix_s - group[-1].created_unix_s < LATE_FAILURE_S
+            if verdicts[later.revision] is RevisionOutcome.FAILED and is_soon:
+                outcomes.insert(0, RevisionOutcome.FAILED)
+            elif verdicts[later.revision] is RevisionOutcome.SERVED:
+                outcomes.append(RevisionOutcome.SERVED)
+        is_unknown = RevisionOutcome.UNKNOWN in outcomes
+        undecided = RevisionOutcome.UNKNOWN if is_unknown else RevisionOutcome.NEVER_SERVED
+        verdict = next((outcome for outcome in outcomes if outcome in DECIDED), undecided)
+        verdicts |= {record.revision: verdict for record in group}
+        later = group[-1]
+    return verdicts
 
 
-def last_working_revision(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
-    """Return the last revision that served and differs from the newest, which is `kept[0]`."""
-    older = (record for record in kept[1:] if may_have_served_traffic(record, kept))
-    return next((record for record in older if _is_rollback_candidate(record, kept[0])), None)
+def may_have_served_traffic(record: ServiceRecord, kept: Sequence[ServiceRecord]) -> bool:
+    """Return whether the content of one of the `kept` revisions has served, or may have."""
+    return judge_revisions(kept)[record.revision] in MAY_SERVE
 
 
 def choose_rollback_revision(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
-    """Return the revision that a revert without a number deploys; None: there is none.
+    """Return the revision that a revert without a number returns to; None: there is none.
+
+    That is the last one that served and was not reverted, so a repeated revert chooses it again.
 
     Args:
         kept: The revisions of a service with their outcomes, newest first.
     """
-    if (served := last_working_revision(kept)) is not None:
-        return served
-    alternatives = [record for record in kept[1:] if _is_rollback_candidate(record, kept[0])]
-    if not alternatives:
-        started = (record for record in kept[1:] if not record.spec.is_stopped)
-        return next((record for record in started if may_have_served_traffic(record, kept)), None)
-    if any(record.outcome is RevisionOutcome.SERVED for record in kept):
+    verdicts, newest = judge_revisions(kept), kept[0]
+    reverts = [(record.reverted_from, record.revision) for record in kept if record.reverted_from]
+    candidates = [
+        record
+        for record in dropwhile(lambda record: not _differs_after_rollback(record, newest), kept)
+        if (not record.spec.is_stopped or record.revision in dict(reverts))
+        and not any(target < record.revision < revert for target, revert in reverts)
+    ]
+    if served := [record for record in candidates if verdicts[record.revision] in MAY_SERVE]:
+        return served[0]
+    if RevisionOutcome.SERVED in verdicts.values() and not reverts:
         return None
     # Nothing has served yet, so there is nothing to lose.
-    untried = (record for record in alternatives if record.outcome is not RevisionOutcome.FAILED)
-    return next(untried, None)
+    return next((r for r in candidates if verdicts[r.revision] is not RevisionOutcome.FAILED), None)
 
 
 def list_protected_revisions(
@@ -135,13 +173,12 @@ def list_protected_revisions(
     current = [record for record in kept if record is kept[0] or record.revision in in_use]
     images = {record.local_image_names for record in current}
     others = [record for record in kept if record.local_image_names not in images]
-    served = (record for record in others if may_have_served_traffic(record, kept))
+    verdicts = judge_revisions(kept)
+    served = (record for record in others if verdicts[record.revision] in MAY_SERVE)
     previous = (*others[:1], next(served, None), choose_rollback_revision(kept) if kept else None)
     return [*current, *filter(None, previous)]
 
 
-def _is_rollback_candidate(record: ServiceRecord, newest: ServiceRecord) -> bool:
-    """Return whether a revision has other content, and was not just stopped for a while."""
-    has_other_spec = build_rollback_spec(record.spec, newest.spec) != newest.spec
-    has_other_files = bool(list_changed_files(record.files, newest.files))
-    return not record.spec.is_stopped and (has_other_spec or has_other_files)
+def _differs_after_rollback(record: ServiceRecord, newest: ServiceRecord) -> bool:
+    restored = replace(record, spec=build_rollback_spec(record.spec, newest.spec))
+    return not has_same_content(restored, newest)

@@ -105,6 +105,18 @@ class ProjectTags:
             if service.image_pin is None or service.image_pin.digest != pin.digest:
                 self._put(tag, service.name, pin)
 
+    def restore(self, pins: Iterable[TagPin]) -> bool:
+        """Give tags the meanings that they had in a release; return whether that changes one."""
+        moved = [
+            old
+            for old in pins
+            if not old.service
+            and ((pin := self.find_tag_pin(old.tag)) is None or pin.digest != old.pin.digest)
+        ]
+        for old in moved:
+            self._set_tag_pin(old.tag, old.pin)
+        return bool(moved)
+
     def forget(self, tag: str) -> None:
         """Let the next service that is new to a tag resolve it."""
         self._drop_waiting_pins(tag)

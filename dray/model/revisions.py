@@ -10,6 +10,7 @@ from dray.images import is_sent, project_image_name, reference_for_copied_image,
 from dray.model.confinement import Confinement
 from dray.model.contents import ContentRef
 from dray.model.extensions import SessionAffinity
+from dray.model.project import GitCommit
 from dray.model.service import GLOBAL_KINDS, JOB_KINDS, ServiceSpec
 from dray.model.task import ServiceKey, ServiceRevision
 from dray.names import RequestId
@@ -76,6 +77,8 @@ class ServiceRecord:
             digest stands for a content that an earlier release has not kept.
         creates_container: The service is stopped, but its replicas get containers, as with
             `dray create`.
+        release: The project's release that brought the revision's content; 0: unknown.
+        commit: The commit that the revision's content was deployed from; None: unknown.
     """
 
     project: str
@@ -98,6 +101,14 @@ class ServiceRecord:
     skips_comparison: bool = False
     files: tuple[ContentRef, ...] = ()
     creates_container: bool = False
+    release: int = 0
+    commit: GitCommit | None = None
+
+    @property
+    def source_commit(self) -> GitCommit | None:
+        """The revision's `commit`; an earlier release of dray stored only that of a sync."""
+        synced = GitCommit(self.git_commit, has_changes=False) if self.git_commit else None
+        return self.commit or (None if self.release else synced)
 
     @property
     def has_project_image(self) -> bool:

@@ -209,6 +209,9 @@ from .reboots import Reboot as Reboot
 from .reboots import RebootPhase as RebootPhase
 from .reboots import StartRebootResponse as StartRebootResponse
 from .reboots import UpdateRebootResponse as UpdateRebootResponse
+from .releases import ListReleasesResponse as ListReleasesResponse
+from .releases import Release as Release
+from .releases import ReleaseState as ReleaseState
 from .replicas import CancelVolumeOperationResponse as CancelVolumeOperationResponse
 from .replicas import DismissLostWritesResponse as DismissLostWritesResponse
 from .replicas import ForkVolumeResponse as ForkVolumeResponse

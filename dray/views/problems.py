@@ -6,6 +6,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass, field
 
+from dray.model import GitCommit
 from dray.views.alert_targets import AlertTarget
 from dray.views.header import NO_HEADER, ResponseHeader
 
@@ -47,6 +48,7 @@ class RecentChange:
         differences: The first 3 differences from the revision before, such as "image: a → b",
             without secrets.
         omitted: How many more differences there are.
+        commit: The commit that the revision's content was deployed from. None: unknown.
     """
 
     revision: int = 0
@@ -54,6 +56,7 @@ class RecentChange:
     by: str = ""
     differences: tuple[str, ...] = ()
     omitted: int = 0
+    commit: GitCommit | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dray.model import ServiceRecord
+from dray.model import GitCommit, ServiceRecord
 from dray.views.deployments import PlannedAction, ServiceChange, SpecChange
 from dray.views.header import NO_HEADER, ResponseHeader
 
@@ -236,11 +236,13 @@ class RevertServiceResponse:
 
     Attributes:
         header: The response header.
-        service: The service's change: its `revision` is a new number.
+        service: The service's change: its `revision` is a new number, unless it had that content
+            already.
         actions: With `dry_run`: what the leader would do.
         is_repeated: The same `request_id` had been carried out before.
         release: The number of the project's newest release afterwards; a write that makes none
             leaves it.
+        to_revision: The revision whose content the service has afterwards.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -248,6 +250,7 @@ class RevertServiceResponse:
     actions: tuple[PlannedAction, ...] = ()
     is_repeated: bool = False
     release: int = 0
+    to_revision: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,12 +260,16 @@ class RevertProjectResponse:
     Attributes:
         header: The response header.
         revision: The project's revision afterwards.
-        services: The services that the apply had changed, by name.
+        services: The services that the revert changes, by name.
         actions: With `dry_run`: what the leader would do.
         is_repeated: The same `request_id` had been carried out before.
         kept_secrets: Keys of the project's secrets, which keep their current values.
         release: The number of the project's newest release afterwards; a write that makes none
             leaves it.
+        to_release: The release whose content the project has afterwards.
+        commit: The commit of `to_release`. None: unknown.
+        is_unchanged: The project had that content already. `services` then has those of its newest
+            release.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -272,6 +279,9 @@ class RevertProjectResponse:
     is_repeated: bool = False
     kept_secrets: tuple[str, ...] = ()
     release: int = 0
+    to_release: int = 0
+    commit: GitCommit | None = None
+    is_unchanged: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -176,7 +176,7 @@ class RevertProjectDataResponse:
     Attributes:
         header: The response header.
         revision: The project's revision afterwards.
-        services: The services that the apply had changed, by name.
+        services: The services that the revert changes, by name.
         kept_secrets: Keys of the project's secrets, which keep their current values.
         snapshot_id: The snapshot.
         age_s: The snapshot's age.
@@ -187,6 +187,7 @@ class RevertProjectDataResponse:
         is_finished: The volumes have the snapshot's data.
         release: The number of the project's newest release afterwards; a write that makes none
             leaves it.
+        to_release: The release whose content the project has afterwards.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -200,3 +201,4 @@ class RevertProjectDataResponse:
     kept_volumes: tuple[str, ...] = ()
     is_finished: bool = False
     release: int = 0
+    to_release: int = 0

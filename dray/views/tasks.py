@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dray.model import AttemptReport, Epoch, PublishedPort, SlotKey, TaskUsage
+from dray.model import AttemptReport, Epoch, GitCommit, PublishedPort, SlotKey, TaskUsage
 from dray.names import NodeId, TaskId
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.image_configs import ImageConfig
@@ -65,6 +65,7 @@ class Task:
         urls: The URLs of its service's first 4 ingress routes. Empty: none.
         is_queued: The slot has no task and waits for a dependency, a volume operation or its turn,
             so no node has refused it. None: it has a task.
+        commit: The commit that `runs_revision` was deployed from. None: unknown.
     """
 
     slot: SlotKey
@@ -88,6 +89,7 @@ class Task:
     job_result: JobResult | None = None
     urls: tuple[str, ...] = ()
     is_queued: bool | None = None
+    commit: GitCommit | None = None
 
 
 @dataclass(frozen=True, slots=True)

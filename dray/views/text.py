@@ -6,10 +6,12 @@ import enum
 import re
 from typing import TYPE_CHECKING, Final
 
+lazy from dray.utils.text_pairs import shorten_pair
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from dray.model import PublishedPort
+    from dray.model import GitCommit, PublishedPort
     from dray.views import (
         LogLine,
         NextAction,
@@ -31,7 +33,7 @@ _NAMED_VALUE_PATH: Final = re.compile(
 CRASH_LOOP_LABEL: Final = "crash-loop"
 RESTART_PATH: Final = "x-dray restart"  # of a change that only asks for new tasks, in JSON
 RESTART_TEXT: Final = "new containers were requested"
-VALUE_CHARS_SHOWN_MAX: Final = 60  # characters of one value in a line for people
+_COMMIT_ID_CHARS: Final = 8
 LOG_LINE_CHARS_MAX: Final = 200
 
 
@@ -98,9 +100,19 @@ def format_action(action: NextAction) -> str:
     return "  # ".join(filter(None, (action.command, action.purpose)))
 
 
+def format_commit(commit: GitCommit | None, *, with_subject: bool = False) -> str:
+    """Return "1a2b3c4d", with "-dirty" if the checkout had changes, or "?" if that is unknown."""
+    if commit is None:
+        return ""
+    text = commit.id[:_COMMIT_ID_CHARS] + {False: "", True: "-dirty", None: "?"}[commit.has_changes]
+    return f"{text} ({commit.subject})" if with_subject and commit.subject else text
+
+
 def format_recent_change(change: RecentChange, when: str) -> str:
     """Return "revision 4, deployed 2 min ago by anna: image: a → b"."""
     text = f"revision {change.revision}, deployed {when}" + f" by {change.by}" * bool(change.by)
+    if change.commit is not None:
+        text += f" from commit {format_commit(change.commit, with_subject=True)}"
     differences = "; ".join(change.differences)
     more = f"; and {change.omitted} more" if change.omitted else ""
     return f"{text}: {differences}{more}" if differences else text
@@ -198,8 +210,8 @@ def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
     old, new = (change.before, change.after) if show_values else mask_change(change)
     if (old, new) in _WORD_BY_PRESENCE and change.path.startswith(_RESOURCE_SECTIONS):
         return f"{change.path}: {_WORD_BY_PRESENCE[old, new]}"
-    after = truncate_value(new) if new else "(not set)"
-    before = f"{truncate_value(old)} → " if old else ""
+    old, new = shorten_pair(" ".join(old.split()), " ".join(new.split()))
+    before, after = f"{old} → " if old else "", new or "(not set)"
     path = _MOUNT_PATH.sub(r"volumes[\1]\2", change.path)
     return f"{path}: {before}{after}"
 
@@ -217,9 +229,3 @@ def mask_change(change: SpecChange) -> tuple[str, str]:
         return before, after
     is_single = after.count(HIDDEN) == 1
     return before, after.replace(HIDDEN, "(changed)") if is_single else "(a hidden part changed)"
-
-
-def truncate_value(text: str) -> str:
-    """Return a value as one short line."""
-    line = " ".join(text.split())
-    return line if len(line) <= VALUE_CHARS_SHOWN_MAX else f"{line[: VALUE_CHARS_SHOWN_MAX - 1]}…"

@@ -22,7 +22,15 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.model import StoreRevision
 from dray.scheduler.metrics import Metrics
-from dray.scheduler.store.core.keys import KeyKind, parse_key, prefix_of, project_key, vip_key
+from dray.scheduler.store.core.keys import (
+    KeyKind,
+    parse_key,
+    prefix_of,
+    project_key,
+    release_key,
+    vip_key,
+)
+from dray.scheduler.store.core.releases import is_release_of
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.staging import PART_KEYS_MAX, finish_staged_change
 from dray.scheduler.store.interface import (
@@ -102,6 +110,9 @@ def _unused_keys(snapshot: Snapshot) -> Iterator[tuple[str, bool]]:
     for address, owner in snapshot.vips.items():
         if owner not in snapshot.services:
             yield vip_key(address), False
+    for (project, number), release in snapshot.releases.items():
+        if not is_release_of(snapshot.projects.get(project), release):
+            yield release_key(project, number), False
 
 
 def _is_older_than_project(snapshot: Snapshot, key: str) -> bool:

@@ -207,6 +207,7 @@ def _drop(world: DraftStore, project: str) -> None:
         return
     prefix = keys.prefix_of(keys.KeyKind.REVISION, project)
     gone = [keys.project_key(project), *(item.key for item in world.data.items(prefix))]
+    gone += (item.key for item in world.data.items(keys.prefix_of(keys.KeyKind.RELEASE, project)))
     world.commit((), tuple(Delete(key) for key in gone))
     world.numbers = {k: number for k, number in world.numbers.items() if k.project != project}
 

@@ -32,6 +32,7 @@ from dray.scheduler.store.core import (
     kept_records,
     keys,
     records,
+    release_records,
     usage_records,
     volume_records,
     web_records,
@@ -82,6 +83,7 @@ RECORD_MODULES = [
         kept_records,
         volume_records,
         web_records,
+        release_records,
         usage_records,
         replication,
     )
@@ -180,6 +182,7 @@ def test_record_classes_and_protobuf_messages_have_the_same_names() -> None:
             alert_records,
             dns_records,
             image_records,
+            release_records,
             usage_records,
             kept_records,
             volume_records,

@@ -7,13 +7,14 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from dray.cli.base.connection import open_client, print_warnings
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
 from dray.client import Client, Write
-from dray.errors import DrayError, PeerMisbehaved, UsageError
+from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, UsageError
 from dray.units import format_duration
 from dray.views import RevertProjectDataResponse
 
@@ -50,16 +51,27 @@ async def fork_volume(
 
 
 async def revert_with_data(
-    client: Client, context: Context, project: str, confirm: Callable[[str], None]
+    client: Client,
+    context: Context,
+    project: str,
+    confirm: Callable[[str], None],
+    *,
+    to_release: int | None = None,
+    is_dry_run: bool = False,
 ) -> RevertProjectDataResponse:
     """Show what is reverted, ask, and return once the data is in place."""
-    [plan] = [reply async for reply in client.revert_project_data(project, Write(dry_run=True))]
+    revert = partial(client.revert_project_data, project, to_release=to_release)
+    [plan] = [reply async for reply in revert(Write(dry_run=True))]
+    if to_release and plan.to_release != to_release:
+        raise FailedPrecondition("the leader does not know releases yet", hint="see `dray upgrade`")
     names, age = ", ".join(plan.volumes), format_duration(math.ceil(plan.age_s))
-    context.warn(f"the snapshot of {names} was taken {age} ago, before the last `dray up`")
+    context.warn(f"the snapshot of {names} was taken {age} ago, before a `dray up`")
     if plan.unchanged_volumes:
         context.warn(f"not replicated, and so not reverted: {', '.join(plan.unchanged_volumes)}")
+    if is_dry_run:
+        return plan
     confirm(f"Stop the services of {names}, and set aside all that they have written since?")
-    result, replies = None, client.revert_project_data(project, snapshot_id=plan.snapshot_id)
+    result, replies = None, revert(snapshot_id=plan.snapshot_id)
     next_step = (
         f"if `dray history` shows the revert, the cluster finishes it with its data (see `dray "
         f"volume ls -p {project}`); otherwise nothing was changed, and you can run it again"

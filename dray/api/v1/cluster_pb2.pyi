@@ -288,6 +288,50 @@ SYNC_STATE_PAUSED: SyncState.ValueType  # 9
 """A user has paused it."""
 Global___SyncState: _TypeAlias = SyncState  # noqa: Y015
 
+class _ReleaseState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ReleaseStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ReleaseState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    RELEASE_STATE_UNSPECIFIED: _ReleaseState.ValueType  # 0
+    """Refused."""
+    RELEASE_STATE_DEPLOYING: _ReleaseState.ValueType  # 1
+    """The release is the newest, and its services have not all been updated."""
+    RELEASE_STATE_SERVING: _ReleaseState.ValueType  # 2
+    """The release is the newest, and its services run."""
+    RELEASE_STATE_SERVED: _ReleaseState.ValueType  # 3
+    """The release served until a later one replaced it."""
+    RELEASE_STATE_FAILED: _ReleaseState.ValueType  # 4
+    """An update was rolled back or paused, a job failed, or a service kept crashing."""
+    RELEASE_STATE_REPLACED: _ReleaseState.ValueType  # 5
+    """A later release came before this one had served."""
+    RELEASE_STATE_REVERTED: _ReleaseState.ValueType  # 6
+    """The release has not failed, but a user returned from it to an earlier one."""
+
+class ReleaseState(_ReleaseState, metaclass=_ReleaseStateEnumTypeWrapper):
+    """python module: dray.views.releases
+    Defines API responses about the releases of a project.
+
+    The state of a release.
+    """
+
+RELEASE_STATE_UNSPECIFIED: ReleaseState.ValueType  # 0
+"""Refused."""
+RELEASE_STATE_DEPLOYING: ReleaseState.ValueType  # 1
+"""The release is the newest, and its services have not all been updated."""
+RELEASE_STATE_SERVING: ReleaseState.ValueType  # 2
+"""The release is the newest, and its services run."""
+RELEASE_STATE_SERVED: ReleaseState.ValueType  # 3
+"""The release served until a later one replaced it."""
+RELEASE_STATE_FAILED: ReleaseState.ValueType  # 4
+"""An update was rolled back or paused, a job failed, or a service kept crashing."""
+RELEASE_STATE_REPLACED: ReleaseState.ValueType  # 5
+"""A later release came before this one had served."""
+RELEASE_STATE_REVERTED: ReleaseState.ValueType  # 6
+"""The release has not failed, but a user returned from it to an earlier one."""
+Global___ReleaseState: _TypeAlias = ReleaseState  # noqa: Y015
+
 class _RebalanceGoal:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -4602,7 +4646,7 @@ class RevertServiceRequest(_message.Message):
     service: _builtins.str
     """The service's name."""
     to_revision: _builtins.int
-    """The revision whose content it gets. Absent: the last different one that served."""
+    """The revision whose content it gets. Absent: the last one that served and was not reverted."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -4641,17 +4685,20 @@ class RevertServiceResponse(_message.Message):
     ACTIONS_FIELD_NUMBER: _builtins.int
     IS_REPEATED_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
+    TO_REVISION_FIELD_NUMBER: _builtins.int
     is_repeated: _builtins.bool
     """The same `request_id` had been carried out before."""
     release: _builtins.int
     """The number of the project's newest release afterwards; a write that makes none leaves it."""
+    to_revision: _builtins.int
+    """The revision whose content the service has afterwards."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
 
     @_builtins.property
     def service(self) -> Global___ServiceChange:
-        """The service's change: its `revision` is a new number."""
+        """The service's change: its `revision` is a new number, unless it had that content already."""
 
     @_builtins.property
     def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedAction]:
@@ -4665,10 +4712,11 @@ class RevertServiceResponse(_message.Message):
         actions: _abc.Iterable[Global___PlannedAction] | None = ...,
         is_repeated: _builtins.bool = ...,
         release: _builtins.int = ...,
+        to_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "release", b"release", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "release", b"release", "service", b"service", "to_revision", b"to_revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4676,15 +4724,18 @@ Global___RevertServiceResponse: _TypeAlias = RevertServiceResponse  # noqa: Y015
 
 @_typing.final
 class RevertProjectRequest(_message.Message):
-    """Asks to undo the last apply of a project."""
+    """Asks to return a project to an earlier release."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     HEADER_FIELD_NUMBER: _builtins.int
     WRITE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
+    TO_RELEASE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
+    to_release: _builtins.int
+    """The release whose content it gets; 0: the last one that served and was not reverted."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -4699,10 +4750,11 @@ class RevertProjectRequest(_message.Message):
         header: _types_pb2.RequestHeader | None = ...,
         write: _types_pb2.WriteOptions | None = ...,
         project: _builtins.str = ...,
+        to_release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "to_release", b"to_release", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4721,19 +4773,26 @@ class RevertProjectResponse(_message.Message):
     IS_REPEATED_FIELD_NUMBER: _builtins.int
     KEPT_SECRETS_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
+    TO_RELEASE_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
+    IS_UNCHANGED_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The project's revision afterwards."""
     is_repeated: _builtins.bool
     """The same `request_id` had been carried out before."""
     release: _builtins.int
     """The number of the project's newest release afterwards; a write that makes none leaves it."""
+    to_release: _builtins.int
+    """The release whose content the project has afterwards."""
+    is_unchanged: _builtins.bool
+    """The project had that content already. `services` then has those of its newest release."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
-        """The services that the apply had changed, by name."""
+        """The services that the revert changes, by name."""
 
     @_builtins.property
     def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedAction]:
@@ -4742,6 +4801,10 @@ class RevertProjectResponse(_message.Message):
     @_builtins.property
     def kept_secrets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Keys of the project's secrets, which keep their current values."""
+
+    @_builtins.property
+    def commit(self) -> _spec_pb2.GitCommit:
+        """The commit of `to_release`. Absent: unknown."""
 
     def __init__(
         self,
@@ -4753,10 +4816,13 @@ class RevertProjectResponse(_message.Message):
         is_repeated: _builtins.bool = ...,
         kept_secrets: _abc.Iterable[_builtins.str] | None = ...,
         release: _builtins.int = ...,
+        to_release: _builtins.int = ...,
+        commit: _spec_pb2.GitCommit | None = ...,
+        is_unchanged: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "kept_secrets", b"kept_secrets", "release", b"release", "revision", b"revision", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "commit", b"commit", "header", b"header", "is_repeated", b"is_repeated", "is_unchanged", b"is_unchanged", "kept_secrets", b"kept_secrets", "release", b"release", "revision", b"revision", "services", b"services", "to_release", b"to_release"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4839,6 +4905,132 @@ class PromoteServiceResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PromoteServiceResponse: _TypeAlias = PromoteServiceResponse  # noqa: Y015
+
+@_typing.final
+class Release(_message.Message):
+    """One numbered version of a project.
+    python: required=number,state
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
+    REVERTED_FROM_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    FAILED_SERVICES_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    """The release's number, from 1."""
+    state: Global___ReleaseState.ValueType
+    """The release's state."""
+    created_unix_s: _builtins.float
+    """When the release was stored."""
+    by: _builtins.str
+    """The user who made the release; empty: unknown."""
+    reverted_from: _builtins.int
+    """The release whose content this one has restored; 0: none."""
+    @_builtins.property
+    def commit(self) -> _spec_pb2.GitCommit:
+        """The commit that the release was deployed from. Absent: unknown."""
+
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What differs from the release before, for people: "web (image)", "volumes". At most 21."""
+
+    @_builtins.property
+    def failed_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services that have failed in the release, sorted; at most 100."""
+
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+        state: Global___ReleaseState.ValueType = ...,
+        created_unix_s: _builtins.float = ...,
+        by: _builtins.str = ...,
+        commit: _spec_pb2.GitCommit | None = ...,
+        reverted_from: _builtins.int = ...,
+        changes: _abc.Iterable[_builtins.str] | None = ...,
+        failed_services: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changes", b"changes", "commit", b"commit", "created_unix_s", b"created_unix_s", "failed_services", b"failed_services", "number", b"number", "reverted_from", b"reverted_from", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Release: _TypeAlias = Release  # noqa: Y015
+
+@_typing.final
+class ListReleasesRequest(_message.Message):
+    """Asks for a project's releases."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project's name."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def page(self) -> _types_pb2.PageRequest:
+        """The page to return."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        page: _types_pb2.PageRequest | None = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "page", b"page", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListReleasesRequest: _TypeAlias = ListReleasesRequest  # noqa: Y015
+
+@_typing.final
+class ListReleasesResponse(_message.Message):
+    """The kept releases of a project."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    RELEASES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
+    """For the next page; empty: this is the last one."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def releases(self) -> _containers.RepeatedCompositeFieldContainer[Global___Release]:
+        """The releases, newest first."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        releases: _abc.Iterable[Global___Release] | None = ...,
+        next_page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "next_page_token", b"next_page_token", "releases", b"releases"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListReleasesResponse: _TypeAlias = ListReleasesResponse  # noqa: Y015
 
 @_typing.final
 class ExplainServiceRequest(_message.Message):
@@ -5318,6 +5510,7 @@ class Task(_message.Message):
     JOB_RESULT_FIELD_NUMBER: _builtins.int
     URLS_FIELD_NUMBER: _builtins.int
     IS_QUEUED_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
     state: Global___SlotState.ValueType
     """The slot's state."""
     task_id: _builtins.bytes
@@ -5382,6 +5575,10 @@ class Task(_message.Message):
     def urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The URLs of its service's first 4 ingress routes. Empty: none."""
 
+    @_builtins.property
+    def commit(self) -> _spec_pb2.GitCommit:
+        """The commit that `runs_revision` was deployed from. Absent: unknown."""
+
     def __init__(
         self,
         *,
@@ -5406,10 +5603,11 @@ class Task(_message.Message):
         job_result: Global___JobResult | None = ...,
         urls: _abc.Iterable[_builtins.str] | None = ...,
         is_queued: _builtins.bool | None = ...,
+        commit: _spec_pb2.GitCommit | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued", "_traffic_percent", b"_traffic_percent", "epoch", b"epoch", "is_queued", b"is_queued", "job_result", b"job_result", "observed", b"observed", "slot", b"slot", "traffic_percent", b"traffic_percent", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued", "_traffic_percent", b"_traffic_percent", "commit", b"commit", "epoch", b"epoch", "is_queued", b"is_queued", "job_result", b"job_result", "observed", b"observed", "slot", b"slot", "traffic_percent", b"traffic_percent", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued", "_traffic_percent", b"_traffic_percent", "epoch", b"epoch", "image", b"image", "is_crash_looping", b"is_crash_looping", "is_queued", b"is_queued", "is_replaced", b"is_replaced", "is_stopping", b"is_stopping", "is_unheard", b"is_unheard", "job_result", b"job_result", "node_id", b"node_id", "node_name", b"node_name", "observed", b"observed", "ports", b"ports", "reason", b"reason", "runs_revision", b"runs_revision", "service_revision", b"service_revision", "slot", b"slot", "state", b"state", "task_id", b"task_id", "traffic_percent", b"traffic_percent", "urls", b"urls", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued", "_traffic_percent", b"_traffic_percent", "commit", b"commit", "epoch", b"epoch", "image", b"image", "is_crash_looping", b"is_crash_looping", "is_queued", b"is_queued", "is_replaced", b"is_replaced", "is_stopping", b"is_stopping", "is_unheard", b"is_unheard", "job_result", b"job_result", "node_id", b"node_id", "node_name", b"node_name", "observed", b"observed", "ports", b"ports", "reason", b"reason", "runs_revision", b"runs_revision", "service_revision", b"service_revision", "slot", b"slot", "state", b"state", "task_id", b"task_id", "traffic_percent", b"traffic_percent", "urls", b"urls", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__is_queued: _TypeAlias = _typing.Literal["is_queued"]  # noqa: Y015
     _WhichOneofArgType__is_queued: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued"]  # noqa: Y015
@@ -13269,7 +13467,7 @@ Global___SnapshotProjectResponse: _TypeAlias = SnapshotProjectResponse  # noqa: 
 
 @_typing.final
 class RevertProjectDataRequest(_message.Message):
-    """Asks to undo the last apply of a project, with the data of its replicated volumes."""
+    """Asks to return a project to an earlier release, with the data of its replicated volumes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -13277,10 +13475,13 @@ class RevertProjectDataRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    TO_RELEASE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     snapshot_id: _builtins.str
     """Refuse unless this is the snapshot that would be used; empty: any."""
+    to_release: _builtins.int
+    """The release whose content it gets; 0: the last one that served and was not reverted."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -13296,10 +13497,11 @@ class RevertProjectDataRequest(_message.Message):
         write: _types_pb2.WriteOptions | None = ...,
         project: _builtins.str = ...,
         snapshot_id: _builtins.str = ...,
+        to_release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "snapshot_id", b"snapshot_id", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "snapshot_id", b"snapshot_id", "to_release", b"to_release", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -13322,6 +13524,7 @@ class RevertProjectDataResponse(_message.Message):
     KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
     IS_FINISHED_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
+    TO_RELEASE_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The project's revision afterwards."""
     snapshot_id: _builtins.str
@@ -13332,13 +13535,15 @@ class RevertProjectDataResponse(_message.Message):
     """The volumes have the snapshot's data."""
     release: _builtins.int
     """The number of the project's newest release afterwards; a write that makes none leaves it."""
+    to_release: _builtins.int
+    """The release whose content the project has afterwards."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
-        """The services that the apply had changed, by name."""
+        """The services that the revert changes, by name."""
 
     @_builtins.property
     def kept_secrets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -13370,10 +13575,11 @@ class RevertProjectDataResponse(_message.Message):
         kept_volumes: _abc.Iterable[_builtins.str] | None = ...,
         is_finished: _builtins.bool = ...,
         release: _builtins.int = ...,
+        to_release: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "header", b"header", "is_finished", b"is_finished", "kept_secrets", b"kept_secrets", "kept_volumes", b"kept_volumes", "release", b"release", "revision", b"revision", "services", b"services", "snapshot_id", b"snapshot_id", "unchanged_volumes", b"unchanged_volumes", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "header", b"header", "is_finished", b"is_finished", "kept_secrets", b"kept_secrets", "kept_volumes", b"kept_volumes", "release", b"release", "revision", b"revision", "services", b"services", "snapshot_id", b"snapshot_id", "to_release", b"to_release", "unchanged_volumes", b"unchanged_volumes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -13779,6 +13985,7 @@ class RecentChange(_message.Message):
     BY_FIELD_NUMBER: _builtins.int
     DIFFERENCES_FIELD_NUMBER: _builtins.int
     OMITTED_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The service's revision that it made."""
     deployed_unix_s: _builtins.float
@@ -13791,6 +13998,10 @@ class RecentChange(_message.Message):
     def differences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The first 3 differences from the revision before, such as "image: a → b", without secrets."""
 
+    @_builtins.property
+    def commit(self) -> _spec_pb2.GitCommit:
+        """The commit that the revision's content was deployed from. Absent: unknown."""
+
     def __init__(
         self,
         *,
@@ -13799,10 +14010,11 @@ class RecentChange(_message.Message):
         by: _builtins.str = ...,
         differences: _abc.Iterable[_builtins.str] | None = ...,
         omitted: _builtins.int = ...,
+        commit: _spec_pb2.GitCommit | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "deployed_unix_s", b"deployed_unix_s", "differences", b"differences", "omitted", b"omitted", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "commit", b"commit", "deployed_unix_s", b"deployed_unix_s", "differences", b"differences", "omitted", b"omitted", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

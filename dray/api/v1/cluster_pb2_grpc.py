@@ -265,6 +265,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncResponse.FromString,
                 _registered_method=True)
+        self.ListReleases = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListReleases',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListReleasesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListReleasesResponse.FromString,
+                _registered_method=True)
         self.ListRevisions = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ListRevisions',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRevisionsRequest.SerializeToString,
@@ -1098,6 +1103,13 @@ class ClusterServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListReleases(self, request, context):
+        """Lists the kept releases of a project, newest first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListRevisions(self, request, context):
         """Lists the kept revisions of a service, newest first.
         """
@@ -1120,7 +1132,7 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RevertProject(self, request, context):
-        """Undoes the last apply of a project in one write. Secrets keep their current values.
+        """Returns a project to an earlier release in one write. Secrets keep their current values.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1489,7 +1501,7 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RevertProjectData(self, request, context):
-        """Undoes the last apply of a project, and returns its replicated volumes to their earlier data.
+        """Returns a project to an earlier release, and its replicated volumes to their earlier data.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2035,6 +2047,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RemoveSync,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncResponse.SerializeToString,
+            ),
+            'ListReleases': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListReleases,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListReleasesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListReleasesResponse.SerializeToString,
             ),
             'ListRevisions': grpc.unary_unary_rpc_method_handler(
                     servicer.ListRevisions,
@@ -3780,6 +3797,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/RemoveSync',
             dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListReleases(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListReleases',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListReleasesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListReleasesResponse.FromString,
             options,
             channel_credentials,
             insecure,

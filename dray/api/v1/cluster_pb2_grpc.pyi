@@ -151,6 +151,8 @@ class ClusterServiceStub:
     """Makes a sync fetch its branch now."""
     RemoveSync: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveSyncRequest, _cluster_pb2.RemoveSyncResponse]
     """Removes a sync; its project keeps running."""
+    ListReleases: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListReleasesRequest, _cluster_pb2.ListReleasesResponse]
+    """Lists the kept releases of a project, newest first."""
     ListRevisions: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListRevisionsRequest, _cluster_pb2.ListRevisionsResponse]
     """Lists the kept revisions of a service, newest first."""
     DiffRevisions: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.DiffRevisionsRequest, _cluster_pb2.DiffRevisionsResponse]
@@ -158,7 +160,7 @@ class ClusterServiceStub:
     RevertService: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RevertServiceRequest, _cluster_pb2.RevertServiceResponse]
     """Makes a new revision of a service with the content of an older one."""
     RevertProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RevertProjectRequest, _cluster_pb2.RevertProjectResponse]
-    """Undoes the last apply of a project in one write. Secrets keep their current values."""
+    """Returns a project to an earlier release in one write. Secrets keep their current values."""
     PromoteService: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PromoteServiceRequest, _cluster_pb2.PromoteServiceResponse]
     """Has a canary update go on at once: a blue-green one moves the traffic, any other one goes
     on to its end.
@@ -272,7 +274,7 @@ class ClusterServiceStub:
     SnapshotProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SnapshotProjectRequest, _cluster_pb2.SnapshotProjectResponse]
     """Takes a snapshot of a project's replicated volumes. An apply calls it on the leader."""
     RevertProjectData: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RevertProjectDataRequest, _cluster_pb2.RevertProjectDataResponse]
-    """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
+    """Returns a project to an earlier release, and its replicated volumes to their earlier data."""
     InspectData: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.InspectDataRequest, _cluster_pb2.InspectDataResponse]
     """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
     PreviewVolumeFiles: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PreviewVolumeFilesRequest, _cluster_pb2.PreviewVolumeFilesResponse]
@@ -469,6 +471,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Makes a sync fetch its branch now."""
     RemoveSync: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveSyncRequest, _cluster_pb2.RemoveSyncResponse]  # type: ignore[assignment]
     """Removes a sync; its project keeps running."""
+    ListReleases: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListReleasesRequest, _cluster_pb2.ListReleasesResponse]  # type: ignore[assignment]
+    """Lists the kept releases of a project, newest first."""
     ListRevisions: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListRevisionsRequest, _cluster_pb2.ListRevisionsResponse]  # type: ignore[assignment]
     """Lists the kept revisions of a service, newest first."""
     DiffRevisions: _aio.UnaryUnaryMultiCallable[_cluster_pb2.DiffRevisionsRequest, _cluster_pb2.DiffRevisionsResponse]  # type: ignore[assignment]
@@ -476,7 +480,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     RevertService: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RevertServiceRequest, _cluster_pb2.RevertServiceResponse]  # type: ignore[assignment]
     """Makes a new revision of a service with the content of an older one."""
     RevertProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RevertProjectRequest, _cluster_pb2.RevertProjectResponse]  # type: ignore[assignment]
-    """Undoes the last apply of a project in one write. Secrets keep their current values."""
+    """Returns a project to an earlier release in one write. Secrets keep their current values."""
     PromoteService: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PromoteServiceRequest, _cluster_pb2.PromoteServiceResponse]  # type: ignore[assignment]
     """Has a canary update go on at once: a blue-green one moves the traffic, any other one goes
     on to its end.
@@ -590,7 +594,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     SnapshotProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SnapshotProjectRequest, _cluster_pb2.SnapshotProjectResponse]  # type: ignore[assignment]
     """Takes a snapshot of a project's replicated volumes. An apply calls it on the leader."""
     RevertProjectData: _aio.UnaryStreamMultiCallable[_cluster_pb2.RevertProjectDataRequest, _cluster_pb2.RevertProjectDataResponse]  # type: ignore[assignment]
-    """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
+    """Returns a project to an earlier release, and its replicated volumes to their earlier data."""
     InspectData: _aio.UnaryUnaryMultiCallable[_cluster_pb2.InspectDataRequest, _cluster_pb2.InspectDataResponse]  # type: ignore[assignment]
     """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
     PreviewVolumeFiles: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PreviewVolumeFilesRequest, _cluster_pb2.PreviewVolumeFilesResponse]  # type: ignore[assignment]
@@ -1062,6 +1066,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Removes a sync; its project keeps running."""
 
     @_abc_1.abstractmethod
+    def ListReleases(
+        self,
+        request: _cluster_pb2.ListReleasesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListReleasesResponse, _abc.Awaitable[_cluster_pb2.ListReleasesResponse]]:
+        """Lists the kept releases of a project, newest first."""
+
+    @_abc_1.abstractmethod
     def ListRevisions(
         self,
         request: _cluster_pb2.ListRevisionsRequest,
@@ -1091,7 +1103,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.RevertProjectRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RevertProjectResponse, _abc.Awaitable[_cluster_pb2.RevertProjectResponse]]:
-        """Undoes the last apply of a project in one write. Secrets keep their current values."""
+        """Returns a project to an earlier release in one write. Secrets keep their current values."""
 
     @_abc_1.abstractmethod
     def PromoteService(
@@ -1517,7 +1529,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.RevertProjectDataRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.RevertProjectDataResponse], _abc.AsyncIterator[_cluster_pb2.RevertProjectDataResponse]]:
-        """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
+        """Returns a project to an earlier release, and its replicated volumes to their earlier data."""
 
     @_abc_1.abstractmethod
     def InspectData(

@@ -2525,6 +2525,8 @@ class ServiceRecord(_message.Message):
     SKIPS_COMPARISON_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
     CREATES_CONTAINER_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -2555,6 +2557,8 @@ class ServiceRecord(_message.Message):
     """The update to it is not compared with the old revision's requests."""
     creates_container: _builtins.bool
     """The service is stopped, but its replica gets a container, as with `dray create`."""
+    release: _builtins.int
+    """The project's release that brought its content; 0: unknown."""
     @_builtins.property
     def spec(self) -> _spec_pb2.ServiceSpec:
         """What was asked."""
@@ -2581,6 +2585,10 @@ class ServiceRecord(_message.Message):
         An entry without a digest stands for a content that an earlier release has not kept.
         """
 
+    @_builtins.property
+    def commit(self) -> _spec_pb2.GitCommit:
+        """The commit that its content was deployed from. Absent: unknown."""
+
     def __init__(
         self,
         *,
@@ -2604,10 +2612,12 @@ class ServiceRecord(_message.Message):
         skips_comparison: _builtins.bool = ...,
         files: _abc.Iterable[Global___ContentRef] | None = ...,
         creates_container: _builtins.bool = ...,
+        release: _builtins.int = ...,
+        commit: _spec_pb2.GitCommit | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "creates_container", b"creates_container", "files", b"files", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "skips_comparison", b"skips_comparison", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "commit", b"commit", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "creates_container", b"creates_container", "files", b"files", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "release", b"release", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "skips_comparison", b"skips_comparison", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

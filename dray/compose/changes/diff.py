@@ -9,7 +9,6 @@ from __future__ import annotations
 import dataclasses
 import enum
 import hashlib
-import itertools
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -38,13 +37,12 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.units import format_bytes, format_cpus, format_duration
+from dray.utils.text_pairs import shorten_pair
 from dray.views.text import RESTART_PATH
 lazy from dray.utils.secret_text import HIDDEN, hide_command, hide_secrets, hide_value
 
 CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
-_DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change
 _SECRETS_PER_VALUE_MAX: Final = 32  # a value with more is hidden as a whole
-_DIFF_CONTEXT_CHARACTERS: Final = 20  # characters before the first difference of long values
 
 
 class ServiceEffect(enum.Enum):
@@ -632,24 +630,5 @@ def _find_secrets(value: Any) -> Iterator[tuple[str, str]]:
 
 
 def _truncate_pair(before: str, after: str) -> tuple[str, str]:
-    """Truncate two values around their first difference, which may be hidden."""
-    pairs = zip(before, after, strict=False)
-    common_length = sum(1 for _ in itertools.takewhile(lambda pair: pair[0] == pair[1], pairs))
-    if before == after:
-        common_length = before.find(HIDDEN)
-    is_long = max(len(before), len(after)) > _DISPLAYED_VALUE_LENGTH_MAX
-    start = (
-        common_length - _DIFF_CONTEXT_CHARACTERS
-        if is_long and common_length > _DISPLAYED_VALUE_LENGTH_MAX // 2
-        else 0
-    )
-    return _truncate(before, start), _truncate(after, start)
-
-
-def _truncate(text: str, start: int) -> str:
-    text = f"…{text[start:]}" if start else text
-    return (
-        text
-        if len(text) <= _DISPLAYED_VALUE_LENGTH_MAX
-        else text[: _DISPLAYED_VALUE_LENGTH_MAX - 1] + "…"
-    )
+    """Shorten two values around their difference, which may be hidden."""
+    return shorten_pair(before, after, focus=before.find(HIDDEN) if before == after else 0)

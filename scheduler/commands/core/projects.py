@@ -23,7 +23,6 @@ from dray.model import (
     NetworkSpec,
     ProjectSource,
     ProjectSpec,
-    RevisionOutcome,
     SecretSpec,
     ServiceKey,
     ServiceRecord,
@@ -33,6 +32,7 @@ from dray.model import (
 )
 from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.commands.core.history import UNKNOWN_ORIGIN, ReleaseOrigin
 from dray.scheduler.commands.core.ownership.project_check import check_ownership
 from dray.scheduler.commands.core.rules.autoscaled_replicas import (
     check_autoscale_bounds,
@@ -74,7 +74,6 @@ from dray.scheduler.commands.core.rules.writable_projects import (
 from dray.scheduler.commands.core.rules.writers import check_orphan_takeover
 from dray.scheduler.commands.core.running_images import name_running_images
 from dray.scheduler.commands.core.transaction import ReplyMaker, ServiceEdit, project_draft
-from dray.scheduler.commands.core.undo import build_undo_record
 from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.state.core.changes import (
     Effect,
@@ -91,7 +90,8 @@ from dray.scheduler.state.core.lookup import (
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
 from dray.scheduler.state.core.revision_files import list_mounted_files
 from dray.scheduler.store.core import legacy
-from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict
+from dray.scheduler.store.core.records import ProjectRecord
+from dray.scheduler.store.core.release_records import ReleaseRecord
 from dray.scheduler.store.core.revisions import index_contents
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
@@ -119,7 +119,7 @@ class ApplyRequest:
         force_replace: Replace unchanged tasks too.
         is_partial: Everything that `spec` does not mention stays as it is.
         removed_paths: What to remove: "services.web", or in a partial apply also "secrets.pw".
-        reverted_from: If it undoes an apply, the restored revisions by service; else None.
+        reverted_from: If it is a revert, the restored revisions by service; else None.
         source: The files that `spec` was loaded from; None: the stored source stays.
         orphans: The deployed services that those files do not have; empty if unknown.
         warnings: About requested values that `spec` no longer has; a sync stores them.
@@ -128,6 +128,7 @@ class ApplyRequest:
         keeps_containers: It changes only contents, which containers get in a restart.
         reruns_exited: Its services that have exited run again, even if they are unchanged.
         spares_migrations: It is refused if it would replace a running migration.
+        restored_release: The release that a revert returns to.
     """
 
     spec: ProjectSpec
@@ -145,6 +146,7 @@ class ApplyRequest:
     keeps_containers: bool = False
     reruns_exited: bool = False
     spares_migrations: bool = False
+    restored_release: ReleaseRecord | None = None
 
 
 # --- apply ---
@@ -199,17 +201,15 @@ def apply_project(
         contents=merge_contents(record, merged, wanted.contents),
         source=choose_source(snapshot, project, wanted.source),
     )
-    undo = None
-    if wanted.reverted_from is not None:
-        for name, number in wanted.reverted_from.items():
-            edits[name] = dataclasses.replace(edits[name], reverted_from=number)
-    elif record is not None:
-        undo = build_undo_record(snapshot, record, after, edits, call)
-    after = dataclasses.replace(after, undo=undo)
+    for name, number in (wanted.reverted_from or {}).items():
+        edits[name] = dataclasses.replace(edits[name], reverted_from=number)
     reply_of = reply_of or _services_reply_maker(ApplyProjectResponse)
     whole = None if wanted.is_partial else spec
     rotated = [ref for ref in sent if wanted.rotates_secrets and ref.kind is ContentKind.SECRET]
-    draft = _draft_checked_write(snapshot, call, after, edits, reply_of, whole, rotated=rotated)
+    origin = ReleaseOrigin(wanted.source.commit if wanted.source else None, wanted.restored_release)
+    draft = _draft_checked_write(
+        snapshot, call, after, edits, reply_of, whole, rotated=rotated, origin=origin
+    )
     check_orphan_takeover(snapshot, draft.snapshot_after, project, wanted.orphans & absent)
     return draft if wanted.reverted_from is not None else allow_conversions(snapshot, draft)
 
@@ -223,6 +223,7 @@ def _draft_checked_write(
     whole: ProjectSpec | None = None,
     *,
     rotated: Collection[ContentRef] = (),
+    origin: ReleaseOrigin = UNKNOWN_ORIGIN,
 ) -> Draft:
     """Draft a write that can add names or ports; `whole` is the project of a whole apply."""
     services = {name: old.spec for name, old in services_of(snapshot, record.spec.name).items()}
@@ -233,7 +234,14 @@ def _draft_checked_write(
             del services[name]
     record, has_new_claims = check_ownership(snapshot, call.user, record, services.values(), whole)
     return project_draft(
-        snapshot, call, record, edits, reply_of, has_new_claims=has_new_claims, rotated=rotated
+        snapshot,
+        call,
+        record,
+        edits,
+        reply_of,
+        has_new_claims=has_new_claims,
+        rotated=rotated,
+        origin=origin,
     )
 
 
@@ -304,7 +312,7 @@ def _complete_partial_apply(
 def _refuse_removal_in_use(
     wanted: ApplyRequest, services: Iterable[ServiceSpec], *, is_for_long: bool
 ) -> None:
-    for section, used in _entries_used_by_services(services).items():
+    for section, used in list_used_entries(services).items():
         if in_use := sorted(_removed_in_section(wanted, section) & used.keys()):
             by = "service" if is_for_long else "stopping tasks of service"
             raise FailedPrecondition(
@@ -327,7 +335,7 @@ def _without_keys[Entry: (NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)](
     return tuple(entry for entry in entries if entry.key not in removed)
 
 
-def _entries_used_by_services(services: Iterable[ServiceSpec]) -> dict[str, dict[str, str]]:
+def list_used_entries(services: Iterable[ServiceSpec]) -> dict[str, dict[str, str]]:
     """Return the entries that services use, by section and key, with one user's name each."""
     used: dict[str, dict[str, str]] = {
         "networks": {}, "volumes": {}, "configs": {}, "secrets": {}
@@ -484,12 +492,15 @@ def _edit_applied_services(
         if wanted.force_replace
         else _dependents_to_restart(prepared.values(), replaced)
     )
-    # An apply retries what has failed. A revert does not: tasks that were rolled back serve.
+    # An apply retries what has failed. A revert retries only itself: rolled-back tasks serve.
     retried = {
         name
         for name in prepared.keys() & before.keys()
-        if wanted.reverted_from is None
-        and _needs_retry(snapshot, before[name], call, is_replaced=name in replaced)
+        if (
+            _needs_retry(snapshot, before[name], call, is_replaced=name in replaced)
+            if wanted.reverted_from is None
+            else name not in effects and _is_failed_revert(snapshot, before[name])
+        )
     }
     if wanted.reruns_exited:
         retried |= list_reruns(before, prepared.values(), call) - replaced
@@ -572,6 +583,11 @@ def _needs_retry(
     if is_replaced and record.spec.mode.kind not in JOB_KINDS:
         return False
     return has_failed_rollout_or_job(snapshot, key)
+
+
+def _is_failed_revert(snapshot: Snapshot, newest: ServiceRecord) -> bool:
+    key = ServiceKey(newest.project, newest.spec.name)
+    return bool(newest.reverted_from) and has_failed_rollout_or_job(snapshot, key)
 
 
 def _can_retry_in_place(snapshot: Snapshot, record: ServiceRecord) -> bool:
@@ -707,7 +723,7 @@ def remove_project(
         named = tuple(volume for volume in record.spec.volumes if volume.local is None)
         record = dataclasses.replace(record, spec=dataclasses.replace(record.spec, volumes=named))
     after = dataclasses.replace(
-        record, is_removing=True, undo=None, remove_volumes=remove_volumes or record.remove_volumes
+        record, is_removing=True, remove_volumes=remove_volumes or record.remove_volumes
     )
     volumes = record.spec.volumes if remove_volumes else ()
     shared = {  # the leader keeps these
@@ -848,19 +864,16 @@ def find_running_spec(
     if running == newest.revision:
         return running, newest.spec
     older = find_revision(snapshot, newest, running).spec
-    if older.mode.kind is newest.spec.mode.kind:  # a rollback keeps the number of replicas
-        older = older.scaled(newest.spec.scale)
     return running, _prepare_older_spec(snapshot, record, older, newest.spec)
 
 
 def revert_service(
     snapshot: Snapshot, project: str, service: str, to_revision: int | None, call: WriteContext
 ) -> Draft:
-    """Give a service the content of an older revision.
+    """Give a service the content of an older revision; its number of replicas stays.
 
     Args:
-        to_revision: The revision; None: the last different one that served, or the one before an
-            update that has stopped half way.
+        to_revision: The revision; None: the last one that served and was not reverted.
         call: `if_revision` is the service's revision number.
 
     Raises:
@@ -886,7 +899,7 @@ def revert_service(
             prepared = with_force_counter(prepared, newest.spec.task.force + 1)
         edit = ServiceEdit(kind, prepared, changes, older.revision, files=files)
         edit = _keep_serving_tasks(snapshot, newest, edit)
-    elif newest.reverted_from and has_failed_rollout_or_job(snapshot, ServiceKey(project, service)):
+    elif _is_failed_revert(snapshot, newest):
         prepared = with_force_counter(prepared, newest.spec.task.force + 1)  # retries that revert
         edit = ServiceEdit(ChangeKind.REPLACED, prepared, (), older.revision)
     else:  # it must not report success if only a file that is gone differs
@@ -901,7 +914,7 @@ def revert_service(
         call,
         dataclasses.replace(record, spec=merged),
         name_running_images(snapshot, project, {service: edit}, call.running_images),
-        lambda _, changes: RevertServiceResponse(service=changes[0]),
+        lambda _, changes: RevertServiceResponse(service=changes[0], to_revision=older.revision),
     )
 
 
@@ -913,7 +926,7 @@ def _prepare_older_spec(
     Raises:
         DrayError: Its ports are taken, or something that it needs is gone.
     """
-    spec = build_rollback_spec(with_current_replicas(older, newest), newest)
+    spec = with_current_replicas(build_rollback_spec(older, newest), newest)
     (prepared,) = assign_published_ports(snapshot, record.spec.name, [spec])
     _check_references(record.spec, prepared)
     return prepared
@@ -932,11 +945,6 @@ def _choose_revert_target(
         return find_revision(snapshot, newest, wanted)
     name = f"{newest.project}/{newest.spec.name}"
     kept = RevisionOutcomes(snapshot, call.observed_outcome).revision_history(newest)
-    rollout = snapshot.rollouts.get(ServiceKey(newest.project, newest.spec.name))
-    if rollout is not None and _is_paused_or_in_canary(rollout):
-        before = find_revision(snapshot, newest, rollout.from_revision)
-        if before.outcome is not RevisionOutcome.FAILED:
-            return before
     if len(kept) < 2:
         raise FailedPrecondition(
             f"service {newest.spec.name} has only revision {newest.revision}",
@@ -949,13 +957,6 @@ def _choose_revert_target(
             hint=f"see `dray history {name}`; `dray revert {name} REVISION` deploys one anyway",
         )
     return target
-
-
-def _is_paused_or_in_canary(rollout: RolloutVerdict) -> bool:
-    """Return whether a rollout is paused or in a canary step, so that two revisions run."""
-    is_canary = rollout.canary is not None and rollout.canary.step > 0
-    is_running = rollout.state is RolloutState.RUNNING and is_canary
-    return is_running or rollout.state is RolloutState.PAUSED
 
 
 def _check_references(project: ProjectSpec, service: ServiceSpec) -> None:

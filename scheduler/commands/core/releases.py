@@ -1,9 +1,9 @@
-"""Drafts the writes that promote a release, or undo a project's last apply.
+"""Drafts the writes that promote an update, or return a project to an earlier release.
 
-An undo is one partial apply of what the last one replaced. Services, configs, networks and volume
-definitions go back; services that it created are removed.
+A revert is one partial apply of that release. Services, images, configs, networks and volume
+definitions go back; services that it lacks are removed. Replica counts stay.
 Secrets keep their values, because the old ones may be revoked, and volumes keep their data.
-Backup policies go back too, but one that it added stays, and `keep` is never lowered.
+Backup policies go back too, but one that was added stays, and `keep` is never lowered.
 Volumes keep their `copies` and `every`.
 """
 
@@ -12,146 +12,180 @@ from __future__ import annotations
 import dataclasses
 from dataclasses import replace
 
-from dray.cluster.revisions import build_rollback_spec, may_have_served_traffic
-from dray.errors import FailedPrecondition, InvalidRequest
+from dray.cluster.revisions import build_rollback_spec
+from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import (
-    GLOBAL_KINDS,
     ContentKind,
+    ContentRef,
     ProjectSource,
-    RevisionOutcome,
+    ProjectSpec,
     ServiceKey,
     ServiceRecord,
-    ServiceRevision,
     ServiceSpec,
     VolumeLoss,
 )
-from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
-from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
+from dray.scheduler.commands.core.projects import ApplyRequest, apply_project, list_used_entries
 from dray.scheduler.commands.core.rules.replication import with_current_replication
 from dray.scheduler.commands.core.rules.revision_files import declare_missing_files
+from dray.scheduler.commands.core.rules.writable_projects import find_writable_project
 from dray.scheduler.commands.core.transaction import ServiceEdit, project_draft
 from dray.scheduler.state.core.closed_routes import check_revert_keeps_routes
 from dray.scheduler.state.core.lookup import (
     find_project,
     find_service,
     refuse_if_unreadable,
-    revisions_of,
+    services_of,
 )
+from dray.scheduler.state.core.outcomes import RevisionOutcomes
 from dray.scheduler.state.core.revision_files import list_mounted_files
-from dray.scheduler.store.core.records import Promotion, ServiceUndo
+from dray.scheduler.store.core.records import ProjectRecord, Promotion
+from dray.scheduler.store.core.release_records import ReleaseRecord
+from dray.scheduler.store.core.releases import choose_revert_release, find_released_revision
+from dray.scheduler.store.core.revisions import build_store_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
     ChangeKind,
     PromoteServiceResponse,
+    ReleaseState,
     RevertProjectResponse,
     RolloutState,
     ServiceChange,
 )
 
 
-def revert_project(snapshot: Snapshot, project: str, call: WriteContext) -> Draft:
-    """Undo the last apply of a project, completely or not at all.
+def revert_project(
+    snapshot: Snapshot, project: str, call: WriteContext, to_release: int | None = None
+) -> Draft:
+    """Return a project to an earlier release, completely or not at all.
+
+    Args:
+        to_release: The release; None: the last one that served and was not reverted.
 
     Raises:
-        DrayError: There is nothing to undo, or the earlier release can no longer run.
+        DrayError: There is no such release, or it can no longer run.
     """
-    record = find_project(snapshot, check_project_name(project))
-    undo = record.undo
-    if undo is None or _created_all_services(snapshot, project, undo.services):
-        raise FailedPrecondition(
-            f"project {project} has no earlier release on record",
-            hint=f"`dray revert {project}/SERVICE` reverts one service",
-        )
-    entries = [entry for entry in undo.services if entry.service_revision]
-    targets = {entry.service: _revert_target(snapshot, project, entry) for entry in entries}
-    specs = tuple(_reverted_spec(snapshot, entry, targets[entry.service]) for entry in entries)
-    created = (entry.service for entry in undo.services if not entry.service_revision)
-    volumes = with_current_replication(undo.parts.volumes, record.spec.volumes)
-    files = [ref for target in targets.values() for ref in list_mounted_files(snapshot, target)]
-    parts = replace(undo.parts, services=specs, volumes=volumes)
-    parts, restored = declare_missing_files(snapshot, parts, files)
-    wanted = ApplyRequest(
-        parts,
-        (*undo.contents, *restored),
-        is_partial=True,
-        removed_paths=frozenset(f"services.{name}" for name in created),
-        reverted_from={name: target.revision for name, target in targets.items()},
-        # An empty source says "unknown": that of the undone apply must not stay.
-        source=undo.source or (ProjectSource() if record.source else None),
-    )
-
-    private_files = {ref.key for ref in files if ref.kind is ContentKind.SECRET}
+    record = find_writable_project(snapshot, project, call)
+    releases = RevisionOutcomes(snapshot, call.observed_outcome).judge_releases(project)
+    target = _find_target(project, releases, to_release)
+    wanted = _build_apply(snapshot, record, target, releases[0])
+    files = (ref for service in services_of(snapshot, project).values() for ref in service.files)
+    private = {ref.key for ref in (*wanted.contents, *files) if ref.kind is ContentKind.SECRET}
 
     def reply(revision: int, changes: tuple[ServiceChange, ...]) -> RevertProjectResponse:
-        if all(change.kind in (ChangeKind.UNCHANGED, ChangeKind.KEPT) for change in changes):
-            raise FailedPrecondition(
-                f"undoing the last `dray up` of {project} would change nothing",
-                hint=f"secrets are never reverted; `dray revert {project}/SERVICE` goes back "
-                "further",
-            )
         return RevertProjectResponse(
             revision=revision,
-            services=tuple(change for change in changes if change.kind is not ChangeKind.KEPT),
-            kept_secrets=tuple(s.key for s in record.spec.secrets if s.key not in private_files),
+            services=changes,
+            kept_secrets=tuple(s.key for s in record.spec.secrets if s.key not in private),
+            to_release=target.number,
+            commit=target.source.commit if target.source else None,
         )
 
     try:
         draft = apply_project(snapshot, wanted, call, reply)
     except InvalidRequest as error:
         raise FailedPrecondition(
-            f"the earlier release of {project} can no longer run: {error.message}",
+            f"release {target.number} of {project} can no longer run: {error.message}",
             hint="nothing was changed; deploy its file with `dray up`",
         ) from error
     check_revert_keeps_routes(snapshot, draft.snapshot_after, project)
-    return draft
+    changed = tuple(one for one in draft.reply.services if one.kind is not ChangeKind.UNCHANGED)
+    is_unchanged = not changed and draft.reply.release == releases[0].number
+    # A repeated revert names the services of the first one, so that its caller waits for them.
+    awaited = {
+        name
+        for name, service in services_of(snapshot, project).items()
+        if is_unchanged and service.release == releases[0].number
+    }
+    services = changed or tuple(one for one in draft.reply.services if one.service in awaited)
+    return replace(draft, reply=replace(draft.reply, services=services, is_unchanged=is_unchanged))
 
 
-def _created_all_services(
-    snapshot: Snapshot, project: str, entries: tuple[ServiceUndo, ...]
-) -> bool:
-    """Return whether undoing would leave the project without services."""
-    names = {key.service for key in snapshot.services if key.project == project}
-    is_all_new = not any(entry.service_revision for entry in entries)
-    return is_all_new and names <= {entry.service for entry in entries}
-
-
-def _revert_target(snapshot: Snapshot, project: str, entry: ServiceUndo) -> ServiceRecord:
-    """Return a service's revision from before the apply, or the last earlier one that served."""
-    name = f"{project}/{entry.service}"
-    key = ServiceKey(project, entry.service)
-    before = snapshot.service_revision(key, ServiceRevision(entry.service_revision))
-    if before is None:
+def _find_target(project: str, releases: list[ReleaseRecord], number: int | None) -> ReleaseRecord:
+    if number is not None:
+        kept = {release.number: release for release in releases if release.services}
+        if number not in kept:
+            numbers = ", ".join(map(str, sorted(kept))) or "none"
+            raise NotFound(f"project {project} has no release {number}", hint=f"it has: {numbers}")
+        return kept[number]
+    if not any(release.services for release in releases[1:]):
         raise FailedPrecondition(
-            f"revision {entry.service_revision} of {name} is no longer kept",
-            hint="nothing was changed; deploy the earlier file with `dray up`",
+            f"project {project} has no earlier release on record",
+            hint=f"`dray revert {project}/SERVICE` reverts one service",
         )
-    if may_have_served_traffic(before, ()):
-        return before
-    kept = revisions_of(snapshot, before)
-    served = (
-        record
-        for record in kept
-        if may_have_served_traffic(record, kept) and not record.spec.is_stopped
-    )
-    target = next(served, before)
-    if target.outcome is RevisionOutcome.FAILED:
+    target = choose_revert_release(releases)
+    is_good = releases[0].state is ReleaseState.SERVED and not releases[0].reverted_from
+    if target is None or (is_good and target.state is ReleaseState.REPLACED):
         raise FailedPrecondition(
-            f"no earlier revision of {name} has served",
-            hint=f"nothing was changed; see `dray history {name}`",
+            f"no earlier release of {project} has served",
+            hint=f"see `dray history -p {project}`; `dray revert -p {project} --release NUMBER` "
+            "deploys one anyway",
         )
     return target
 
 
-def _reverted_spec(snapshot: Snapshot, entry: ServiceUndo, target: ServiceRecord) -> ServiceSpec:
-    """Return what a service goes back to; scaling since the apply is not undone."""
-    newest = snapshot.services.get(ServiceKey(target.project, entry.service))
-    if newest is None:
-        waiting = replace(target.spec.dray, volume_loss=VolumeLoss.WAIT, volume_loss_max_s=0.0)
-        return replace(target.spec, dray=waiting)
-    spec, mode = build_rollback_spec(target.spec, newest.spec), newest.spec.mode
-    keeps_scale = mode.replicas != entry.replicas or spec.is_stopped or mode.kind in GLOBAL_KINDS
-    return spec.scaled(newest.spec.scale) if keeps_scale and spec.mode.kind is mode.kind else spec
+def _build_apply(
+    snapshot: Snapshot, record: ProjectRecord, target: ReleaseRecord, newest: ReleaseRecord
+) -> ApplyRequest:
+    """Return the partial apply that gives a project the content of a release."""
+    project, running = record.spec.name, services_of(snapshot, record.spec.name)
+    revisions, unchanged = {}, {*newest.services}
+    for entry in target.services:
+        older = find_released_revision(snapshot, project, entry)
+        older = running.get(entry.service) if entry in unchanged else older
+        if older is None:
+            raise FailedPrecondition(
+                f"revision {entry.service_revision} of {project}/{entry.service} is no longer kept",
+                hint="nothing was changed; deploy the earlier file with `dray up`",
+            )
+        revisions[entry.service] = older
+    specs = tuple(_restore_spec(older, running.get(name)) for name, older in revisions.items())
+    parts, contents = _restore_parts(snapshot, record, target, specs)
+    files = [ref for older in revisions.values() for ref in list_mounted_files(snapshot, older)]
+    parts, restored = declare_missing_files(snapshot, parts, files)
+    return ApplyRequest(
+        parts,
+        (*contents, *restored),
+        is_partial=True,
+        removed_paths=frozenset(f"services.{name}" for name in running.keys() - revisions.keys()),
+        reverted_from={name: older.revision for name, older in revisions.items()},
+        # An empty source says "unknown": that of the reverted release must not stay.
+        source=target.source or (ProjectSource() if record.source else None),
+        restored_release=target,
+    )
+
+
+def _restore_spec(older: ServiceRecord, newest: ServiceRecord | None) -> ServiceSpec:
+    if newest is not None:
+        return build_rollback_spec(older.spec, newest.spec)
+    waiting = replace(older.spec.dray, volume_loss=VolumeLoss.WAIT, volume_loss_max_s=0.0)
+    return replace(older.spec, dray=waiting)
+
+
+def _restore_parts(
+    snapshot: Snapshot, record: ProjectRecord, target: ReleaseRecord, specs: tuple[ServiceSpec, ...]
+) -> tuple[ProjectSpec, list[ContentRef]]:
+    """Return the services with the parts that differ from the project's, and their contents."""
+    now, old, used = record.spec, target.parts, list_used_entries(specs)
+    # A release also has the networks and configs that only the tasks before it have used.
+    networks = {*used["networks"], *(network.key for network in now.networks)}
+    configs = {*used["configs"], *(config.key for config in now.configs)}
+    contents = [
+        ref
+        for ref in target.contents
+        if ref.key in configs and build_store_key(now.name, ref) in snapshot.contents
+    ]
+    restorable = {ref.key for ref in contents}
+    volumes = [volume for volume in old.volumes if volume not in now.volumes]
+    parts = ProjectSpec(
+        now.name,
+        specs,
+        networks=tuple(n for n in old.networks if n.key in networks and n not in now.networks),
+        volumes=with_current_replication(volumes, now.volumes),
+        configs=tuple(config for config in old.configs if config.key in restorable),
+        backups=tuple(policy for policy in old.backups if policy not in now.backups),
+    )
+    return parts, contents
 
 
 def promote_service(snapshot: Snapshot, project: str, service: str, call: WriteContext) -> Draft:

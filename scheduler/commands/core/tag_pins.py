@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,7 +19,7 @@ from dray.scheduler.store.core.image_records import TagPinsRecord
 from dray.scheduler.store.core.keys import project_key, tag_pins_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Operation, Put
-from dray.views import SetTagPinsResponse
+from dray.views import SetTagPinsResponse, TagPin
 
 TAGS_PER_REQUEST_MAX: Final = 1_000
 REMOVED_PROJECTS_MAX: Final = 1_000  # whose tags are kept; the longest unchanged one goes first
@@ -28,10 +28,17 @@ RECORD_BYTES_MAX: Final = 262_144  # about 2,000 pins; it shares a transaction w
 
 @dataclass(frozen=True, slots=True)
 class TagWrites:
-    """The part of a transaction that stores a project's tags; empty if they are unchanged."""
+    """The part of a transaction that stores a project's tags; empty if they are unchanged.
+
+    Attributes:
+        pins: What the tags mean afterwards, which a release stores.
+        has_new_images: A tag has another meaning afterwards, which makes a release.
+    """
 
     compares: tuple[Compare, ...] = ()
     operations: tuple[Operation, ...] = ()
+    pins: tuple[TagPin, ...] = ()
+    has_new_images: bool = False
 
 
 def read_tags(snapshot: Snapshot, project: str) -> ProjectTags:
@@ -41,11 +48,17 @@ def read_tags(snapshot: Snapshot, project: str) -> ProjectTags:
 
 
 def follow_service_changes(
-    snapshot: Snapshot, project: str, changed: Mapping[ServiceKey, ServiceRecord | None]
+    snapshot: Snapshot,
+    project: str,
+    changed: Mapping[ServiceKey, ServiceRecord | None],
+    *,
+    restored: Sequence[TagPin] = (),
 ) -> TagWrites:
-    """Return the writes that go with new revisions, and with removals (None) of services."""
-    if not changed:
-        return TagWrites()
+    """Return the writes that go with new revisions, and with removals (None) of services.
+
+    Args:
+        restored: The pins of the release that a revert returns to.
+    """
     tags = read_tags(snapshot, project)
     records = [record for record in changed.values() if record is not None]
     reverted = {record.spec.name for record in records if record.reverted_from}
@@ -53,7 +66,9 @@ def follow_service_changes(
         if record is None and (old := snapshot.services.get(key)) is not None:
             tags.record_removal(old.spec)
     tags.record_revisions([record.spec for record in records], reverted)
-    return _build_writes(snapshot, project, tags)
+    has_new_images = tags.restore(restored)
+    writes = _build_writes(snapshot, project, tags)
+    return dataclasses.replace(writes, has_new_images=has_new_images)
 
 
 def set_tag_pins(
@@ -91,7 +106,7 @@ def set_tag_pins(
 def _build_writes(snapshot: Snapshot, project: str, tags: ProjectTags) -> TagWrites:
     key, pins = tag_pins_key(project), tags.pins
     if pins == snapshot.tag_pins.get(project, ()) or key in snapshot.damaged:
-        return TagWrites()
+        return TagWrites(pins=snapshot.tag_pins.get(project, ()))
     while len(value := encode(TagPinsRecord(pins))) > RECORD_BYTES_MAX:
         pins = pins[len(pins) // 8 + 1 :]  # a tag that is forgotten is resolved again
     revision = snapshot.mod_revisions.get(key, StoreRevision(0))
@@ -101,4 +116,4 @@ def _build_writes(snapshot: Snapshot, project: str, tags: ProjectTags) -> TagWri
         operations.append(
             Delete(min(map(tag_pins_key, removed), key=snapshot.mod_revisions.__getitem__))
         )
-    return TagWrites((Compare(key, CompareField.MOD_REVISION, revision),), tuple(operations))
+    return TagWrites((Compare(key, CompareField.MOD_REVISION, revision),), tuple(operations), pins)

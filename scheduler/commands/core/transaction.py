@@ -3,7 +3,7 @@
 Every write of a project compares the revision of the project's record and writes that record, so
 that the writes of a project follow one another, whichever scheduler makes them. Addresses are keys
 that must not exist yet. The newest revision of a service has a key of its own, and moves to the
-older ones when another one follows.
+older ones when another one follows. A release is stored together with its revisions.
 
 A change that is too large for one transaction is split; see `scheduler/store/core/staging.py`.
 """
@@ -17,11 +17,12 @@ from functools import cached_property
 from itertools import chain, islice
 from typing import Any, Final
 
-from dray.cluster.revisions import has_same_content, last_working_revision
+from dray.cluster.revisions import choose_rollback_revision, has_same_content
 from dray.convert.wire import SERVICE_SPEC_BYTES_MAX, service_too_large_error
 from dray.errors import InvalidRequest, ResourceExhausted
 from dray.model import (
     ContentRef,
+    RevisionOutcome,
     ServiceKey,
     ServiceRecord,
     ServiceRevision,
@@ -32,6 +33,12 @@ from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_ten
 from dray.scheduler.access.core.policy.limits import decide_confinement, list_tenants
 from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.history import (
+    UNKNOWN_ORIGIN,
+    ReleaseHistory,
+    ReleaseOrigin,
+    with_commit,
+)
 from dray.scheduler.commands.core.rules.addresses import (
     allocate_vip,
     check_static_addresses,
@@ -45,9 +52,9 @@ from dray.scheduler.commands.core.rules.revision_files import (
     with_distinct_counter,
 )
 from dray.scheduler.commands.core.rules.writers import check_database_servers
-from dray.scheduler.commands.core.tag_pins import follow_service_changes
+from dray.scheduler.commands.core.tag_pins import TagWrites, follow_service_changes
 from dray.scheduler.state.core.changes import list_changed_contents
-from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.state.core.lookup import revisions_of, services_of
 from dray.scheduler.state.core.outcomes import RevisionOutcomes
 from dray.scheduler.state.core.revision_files import list_mounted_files, with_named_files
 from dray.scheduler.store.core.codec import encode
@@ -136,6 +143,7 @@ def project_draft(
     *,
     has_new_claims: bool = False,
     rotated: Collection[ContentRef] = (),
+    origin: ReleaseOrigin = UNKNOWN_ORIGIN,
 ) -> Draft:
     """Return the write of a project.
 
@@ -144,6 +152,7 @@ def project_draft(
         edits: What happens to its services, by name. Those that are not named stay as they are.
         has_new_claims: It takes a name or port that a concurrent write must not take too.
         rotated: New values of secrets whose earlier ones no revision may bring back.
+        origin: Stored with the release, if the write makes one.
 
     Raises:
         InvalidRequest: A service is too large, or asks for an address that it cannot have.
@@ -153,7 +162,7 @@ def project_draft(
         PermissionDenied: A tenant asks for something that it is not allowed.
         FailedPrecondition: A volume would get a second database server.
     """
-    write = _ProjectWrite(snapshot, record.spec.name, call, has_new_claims=has_new_claims)
+    write = _ProjectWrite(snapshot, record.spec.name, call, origin, has_new_claims=has_new_claims)
     write.amend_revisions(record, rotated)
     changes = tuple(write.add_edit(name, edits[name]) for name in sorted(edits))
     draft = write.build_draft(record, changes, reply_of)
@@ -167,7 +176,13 @@ class _ProjectWrite:
     """Collects the store writes of a change to one project."""
 
     def __init__(
-        self, snapshot: Snapshot, project: str, call: WriteContext, *, has_new_claims: bool
+        self,
+        snapshot: Snapshot,
+        project: str,
+        call: WriteContext,
+        origin: ReleaseOrigin,
+        *,
+        has_new_claims: bool,
     ) -> None:
         self._snapshot = snapshot
         self._project = project
@@ -194,6 +209,9 @@ class _ProjectWrite:
         self._has_new_claims = has_new_claims
         self._increases_quota_usage = False
         self._outcomes = RevisionOutcomes(snapshot, call.observed_outcome)
+        self._origin = origin
+        self._history = ReleaseHistory(snapshot, project, origin)
+        self._new_contents: dict[str, ServiceRecord | None] = {}  # by service; None: removed
 
     # --- services ---
 
@@ -202,7 +220,7 @@ class _ProjectWrite:
         stored = self._stored_project
         if stored is None or written.is_removing:
             return
-        if (stored.contents, stored.undo) == (written.contents, written.undo):
+        if stored.contents == written.contents and stored.undo is None:
             return
         newer = index_contents(rotated)
         for key, history in self._stored_histories.items():
@@ -226,7 +244,7 @@ class _ProjectWrite:
             number = self._add_revision(key, old, edit, edit.spec)
             return ServiceChange(name, edit.kind, number, before, edit.changes)
         if edit.kind is ChangeKind.REMOVED:
-            self._changed_services[key] = None
+            self._changed_services[key] = self._new_contents[name] = None
             if old is not None and old.vip:
                 self._changed_address_owners[old.vip] = None
         return ServiceChange(name, edit.kind, before, before)
@@ -281,9 +299,27 @@ class _ProjectWrite:
         record = assign_socket_users(
             self._snapshot, record, (old, restored), self._write_context.task_id
         )
+        record = self._assign_release(key, record, old, restored)
         self._encoded_records[key] = _validate_and_encode(record)
         self._changed_services[key] = record
         return number
+
+    def _assign_release(
+        self,
+        key: ServiceKey,
+        record: ServiceRecord,
+        old: ServiceRecord | None,
+        restored: ServiceRecord | None,
+    ) -> ServiceRecord:
+        """Return a new revision with the release and the commit that have brought its content."""
+        if old is not None:
+            old = self._amended.get((key, old.revision)) or with_named_files(self._snapshot, old)
+            if has_same_content(old, record):
+                return dataclasses.replace(record, release=old.release, commit=old.source_commit)
+        commit = restored.source_commit if restored else self._origin.commit
+        record = dataclasses.replace(record, release=self._history.next_number, commit=commit)
+        self._new_contents[key.service] = record
+        return record
 
     def _assign_vip(self, key: ServiceKey, old: str, spec: ServiceSpec) -> str:
         """Return the virtual address that a service has from now on; empty: none."""
@@ -307,7 +343,12 @@ class _ProjectWrite:
         unchanged = Compare(
             project_key(self._project), CompareField.MOD_REVISION, self._project_revision
         )
-        if not self._changed_services and record == self._stored_project:
+        restored = self._origin.restored.images if self._origin.restored else ()
+        tags = follow_service_changes(
+            self._snapshot, self._project, self._changed_services, restored=restored
+        )
+        record, is_release = self._add_release(record, changes, tags)
+        if not (self._changed_services or is_release) and record == self._stored_project:
             reply = reply_of(self._project_revision, changes)
             puts = self._build_extra_puts(self._snapshot)
             return Draft((unchanged,), puts, self._snapshot, reply, self._project)
@@ -325,11 +366,6 @@ class _ProjectWrite:
         user = self._snapshot.users.get(self._write_context.user)
         self._increases_quota_usage = check_quota(self._snapshot, after, self._project, user)
         put = Put(project_key(self._project), encode(written))
-        if (
-            len(put.value) > _PROJECT_RECORD_BYTES_MAX and written.undo is not None
-        ):  # it is dispensable
-            written = dataclasses.replace(written, undo=None)
-            put, after = Put(put.key, encode(written)), self._resulting_snapshot(written)
         if len(put.value) > _PROJECT_RECORD_BYTES_MAX:
             raise ResourceExhausted(
                 f"project {self._project} has {len(put.value)} bytes without its services; "
@@ -340,7 +376,7 @@ class _ProjectWrite:
                 ),
             )
         environments = EnvironmentEncoder(self._snapshot, self._project, self._changed_services)
-        services = self._service_writes(environments)
+        services = (*self._service_writes(environments), *self._history.list_writes())
         outdated = chain(self._prune_revisions(after), self._prune_contents(after, written))
         guards = (
             [Put(PUBLISHED_PORTS_GUARD_KEY, self._project.encode())] if self._has_new_claims else []
@@ -348,7 +384,6 @@ class _ProjectWrite:
         if user is not None and self._increases_quota_usage:
             guards.append(Put(user_key(user.name), encode(user)))
         guards += self._build_extra_puts(after)
-        tags = follow_service_changes(self._snapshot, self._project, self._changed_services)
         first = (put, *guards, *tags.operations)
         operations = (*first, *services, *self._address_writes(self._changed_address_owners))
         draft = Draft(
@@ -366,6 +401,30 @@ class _ProjectWrite:
             spare = islice(outdated, _OPERATIONS_MAX - len(operations))
             return dataclasses.replace(draft, operations=(*operations, *spare))
         return self._split_into_staged(draft, first, (*services, *outdated))
+
+    def _add_release(
+        self, record: ProjectRecord, changes: tuple[ServiceChange, ...], tags: TagWrites
+    ) -> tuple[ProjectRecord, bool]:
+        """Return the record with its newest release's commit, and whether the write adds one."""
+        history, stored, call = self._history, self._stored_project, self._write_context
+        release = history.build_next(
+            record, self._new_contents, changes, has_new_images=tags.has_new_images
+        )
+        if release is None:
+            commit = stored.source.commit if stored and stored.source else None
+            return dataclasses.replace(record, source=with_commit(record.source, commit)), False
+        release = dataclasses.replace(
+            release,
+            images=tags.pins,
+            created_unix_s=call.now_unix_s,
+            by=call.user,
+            project_created_unix_s=stored.created_unix_s if stored else call.now_unix_s,
+        )
+        if ended := self._outcomes.judge_releases(self._project):
+            ended[0] = dataclasses.replace(ended[0], snapshot_id=call.data_snapshot_id)
+        revisions = list(filter(None, self._new_contents.values()))
+        history.append(release, ended, revisions, self._revisions_max)
+        return dataclasses.replace(record, source=release.source), True
 
     def _check_tenant_policy(self, after: Snapshot, changes: Iterable[ServiceChange]) -> None:
         if self._tenant is None:
@@ -404,15 +463,9 @@ class _ProjectWrite:
             updated_unix_s=now_unix_s,
             request_id=self._write_context.request_id,
             by=self._write_context.user,
-            release=get_release_number(self._snapshot, self._project) + self._is_release(record),
+            undo=None,  # a scheduler without releases would act on it
+            release=self._history.releases[0].number if self._history.releases else 0,
         )
-
-    def _is_release(self, record: ProjectRecord) -> bool:
-        if self._stored_project is None or record.spec != self._stored_project.spec:
-            return not record.is_removing
-        pairs = ((self._snapshot.services.get(k), new) for k, new in self._changed_services.items())
-        is_same = all(old and new and has_same_content(old, new) for old, new in pairs)
-        return not (is_same or record.is_removing)
 
     def _build_extra_puts(self, after: Snapshot) -> tuple[Put, ...]:
         extra_put = self._write_context.extra_put
@@ -530,7 +583,11 @@ class _ProjectWrite:
                 services[key] = record
         projects = {**self._snapshot.projects, self._project: written}
         return dataclasses.replace(
-            self._snapshot, services=services, revisions=revisions, projects=projects
+            self._snapshot,
+            services=services,
+            revisions=revisions,
+            projects=projects,
+            releases=self._history.build_table(),
         )
 
     # --- what is deleted ---
@@ -539,7 +596,8 @@ class _ProjectWrite:
         """Yield the removal of revisions that are not kept; the next write finds more.
 
         Those beyond the cluster's number, and all of services that are gone; but never one that a
-        task runs, that a rollout or a revert would put back, or that a job has ended with.
+        task runs, that a kept release names, that a rollout or a revert would put back, or that a
+        job has ended with.
         """
         in_use = self._write_context.revisions_in_use
         if in_use is None:
@@ -548,8 +606,10 @@ class _ProjectWrite:
         for slot, verdict in self._snapshot.job_verdicts.items():
             if slot.project == self._project:
                 ended.setdefault(slot.service_key, set()).add(verdict.service_revision)
-        undo = after.projects[self._project].undo
-        undone = {entry.service: entry.service_revision for entry in undo.services} if undo else {}
+        released: dict[str, set[int]] = {}
+        for release in self._history.releases:
+            for entry in release.services:
+                released.setdefault(entry.service, set()).add(entry.service_revision)
         for key, numbers in self._older_revisions.items():
             newest = self._snapshot.services.get(key)
             kept = [older for older in numbers if newest is None or older != newest.revision]
@@ -558,36 +618,35 @@ class _ProjectWrite:
                 continue
             rollout = self._snapshot.rollouts.get(key)
             needed = {*in_use(key), *((rollout.from_revision,) if rollout else ())}
-            needed |= {*ended.get(key, ()), undone.get(key.service, 0)}
-            needed |= self._revert_target_revisions(after, key)
+            needed |= {*ended.get(key, ()), *released.get(key.service, ())}
+            needed |= self._revert_target_revisions(after, key, released.get(key.service, set()))
             for number in sorted(kept)[:excess]:
                 # A transaction may name a key only once.
                 if number not in needed and (key, number) not in self._amended:
                     yield Delete(revision_key(key, number))
 
-    def _revert_target_revisions(self, after: Snapshot, key: ServiceKey) -> set[int]:
-        """Return the revision that a revert needs after consecutive failed ones, if any."""
-        newest, replaced = after.services.get(key), self._snapshot.services.get(key)
-        if newest is None:
+    def _revert_target_revisions(
+        self, after: Snapshot, key: ServiceKey, released: set[int]
+    ) -> set[int]:
+        """Return the target of a service's revert, and the revisions that rule out later ones."""
+        if (newest := after.services.get(key)) is None:
             return set()
-        numbers = {*self._older_revisions[key], *((replaced.revision,) if replaced else ())}
-        older = (after.revisions[key, n] for n in sorted(numbers - {newest.revision}, reverse=True))
-        target = last_working_revision([newest, *older])
-        return set() if target is None else {target.revision}
+        kept = revisions_of(after, newest)
+        target = choose_rollback_revision(kept)
+        failed = {record.revision for record in kept if record.outcome is RevisionOutcome.FAILED}
+        # The last revision of a content has the last verdict about it.
+        return {number - 1 for number in released} & failed | {target.revision if target else 0}
 
     def _older_revisions_to_keep(self, key: ServiceKey) -> int:
         """Return how many of the stored older revisions of a service stay."""
         if self._changed_services.get(key, self._snapshot.services.get(key)) is None:
             return 0
         newest_ones = 2 if self._changed_services.get(key) and key in self._snapshot.services else 1
-        kept_max = min(
-            self._snapshot.cluster.limits.revisions_max, self._revisions_within_size_limit
-        )
-        return max(0, kept_max - newest_ones)
+        return max(0, self._revisions_max - newest_ones)
 
     @cached_property
-    def _revisions_within_size_limit(self) -> int:
-        """How many revisions of each service fit in the store, given environments and files."""
+    def _revisions_max(self) -> int:
+        """How many revisions of each service are kept; large environments and files lower it."""
         snapshot = self._snapshot
         names = services_of(snapshot, self._project)
         keys = (service_key(ServiceKey(self._project, name)) for name in names)
@@ -596,6 +655,7 @@ class _ProjectWrite:
             environment_bytes(snapshot.environments[key]) for key in shared_keys if key
         )
         count = max(2, REVISIONS_BYTES_MAX // max(1, size_bytes))
+        count = min(count, snapshot.cluster.limits.revisions_max)
         histories = dict(self._stored_histories)
         for key, record in self._changed_services.items():
             if record is not None:
@@ -629,18 +689,18 @@ class _ProjectWrite:
         return set(self._older_revisions.get(key, ()))
 
     def _prune_contents(self, after: Snapshot, written: ProjectRecord) -> Iterator[Operation]:
-        """Yield the removal of contents that no revision names, nor the project now or before.
+        """Yield the removal of contents that nothing names: no revision, release or project.
 
         What was stored after the project's last write may be another call's, which has yet to
         refer to it.
         """
         before = self._stored_project.contents if self._stored_project else ()
-        undone = written.undo.contents if written.undo else ()
+        released = {ref for release in self._history.releases for ref in release.contents}
         records = (*after.services.values(), *after.revisions.values())
         named = {ref for r in records if r.project == self._project for ref in r.files}
         needed = {
             build_store_key(self._project, ref)
-            for ref in (*before, *written.contents, *undone, *named)
+            for ref in (*before, *written.contents, *released, *named)
         }
         prefix = prefix_of(KeyKind.CONTENT, self._project)
         for key in self._snapshot.contents:

@@ -20,6 +20,7 @@ from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.planning.reconcile.node_checks import list_start_needs
+from dray.scheduler.store.core.releases import list_earlier_volumes
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import could_expand_to
 from dray.views import DataInventory, DirectoryClaim
@@ -33,9 +34,12 @@ def list_users(snapshot: Snapshot) -> dict[Version, set[NodeId]]:
     users: dict[Version, set[NodeId]] = {}
     for record in (*snapshot.services.values(), *snapshot.revisions.values()):
         users |= {version: set() for version in _list_trees(record)}
+    for (name, _), release in snapshot.releases.items():
+        directories = (volume.local for volume in release.parts.volumes if volume.local)
+        users |= {Version(name, local.digest): set() for local in directories if local.digest}
     by_key: defaultdict[str, dict[str, Version]] = defaultdict(dict)
     for name, project in snapshot.projects.items():
-        earlier = project.undo.parts.volumes if project.undo else ()
+        earlier = reversed(list_earlier_volumes(snapshot, name))
         for volume in (*earlier, *project.spec.volumes):
             if volume.local and volume.local.digest:
                 by_key[name][volume.key] = version = Version(name, volume.local.digest)

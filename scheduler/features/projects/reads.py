@@ -25,6 +25,7 @@ from dray.scheduler.application.feature import Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.features.images.lost_builds import UNKNOWN_BUILD_WARNING, find_lost_builds
+from dray.scheduler.features.projects.core.releases import describe_releases
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.state.core.changes import list_revision_changes
 from dray.scheduler.state.core.cluster import ClusterState, estimate_ports_bytes
@@ -48,6 +49,7 @@ from dray.views import (
     ImageLookup,
     ImageQuery,
     ListProjectsResponse,
+    ListReleasesResponse,
     ListRevisionsResponse,
     ListServicesResponse,
     ListTasksResponse,
@@ -137,6 +139,16 @@ class ProjectReadHandlers(Handlers):
         )
         warnings = [UNKNOWN_BUILD_WARNING] if lost is None else []
         return HandlerResult(reply, page.state).with_warnings(warnings)
+
+    @Rpc("ListReleases", Right.READ, Routing.PREFER_LEADER)
+    async def list_releases(self, request: cluster_pb2.ListReleasesRequest) -> HandlerResult:
+        """Return a project's kept releases, newest first."""
+        state = self._states.current()
+        find_project(state.snapshot, request.project)
+        releases = await asyncio.to_thread(describe_releases, state, request.project)
+        page = self._app.paginator.paginate(request, lambda _: releases)
+        reply = ListReleasesResponse(releases=page.items, next_page_token=page.next_token)
+        return HandlerResult(reply, state)
 
     @Rpc("DiffRevisions", Right.READ)
     async def diff_revisions(self, request: cluster_pb2.DiffRevisionsRequest) -> HandlerResult:

@@ -453,10 +453,10 @@ class ProjectWriteHandlers(Handlers):
 
     @Rpc("RevertProject", Right.DEPLOY)
     async def revert_project(self, request: cluster_pb2.RevertProjectRequest) -> HandlerResult:
-        """Undo the last apply of a project."""
+        """Return a project to an earlier release."""
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return revert_project(snapshot, request.project, call)
+            return revert_project(snapshot, request.project, call, request.to_release or None)
 
         inventory = self._app.get(InventoryHandlers)
         # It may restore any service.

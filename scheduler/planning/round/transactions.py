@@ -156,6 +156,7 @@ def _operations_for_change(snapshot: Snapshot, change: VerdictChange) -> list[Op
             return [Delete(store_key_of_change(change))]
         case DeleteProject(project):
             kinds = (
+                KeyKind.RELEASE,
                 KeyKind.REVISION,
                 KeyKind.CONTENT,
                 KeyKind.SCALING,

@@ -151,6 +151,8 @@ class ClusterState:
         usage = self._task_usage(task.task_id) if with_usage else None
         record = self._service_record_of(task)
         newest = self.snapshot.services.get(task.slot.service_key)  # routes change in place
+        revision = self._newest_equivalent_revision(task)
+        running = self.snapshot.service_revision(task.slot.service_key, ServiceRevision(revision))
         return Task(
             task.slot,
             state,
@@ -164,13 +166,14 @@ class ClusterState:
             self._reason_with_warnings(held, report, state, reason),
             task.stop,
             usage,
-            self._newest_equivalent_revision(task),
+            revision,
             record.spec.ports if record else (),
             traffic_percent(self.snapshot, task.slot.service_key, task.service_revision),
             is_unheard=self.leader_state is not None
             and held.node_id in self.leader_state.silent_nodes,
             is_crash_looping=self._is_crash_looping(held, report, state),
             urls=_list_urls(newest) if newest else (),
+            commit=running.source_commit if running else None,
         )
 
     def _is_crash_looping(

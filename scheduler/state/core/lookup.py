@@ -16,6 +16,7 @@ from dray.names import NodeId, is_id
 from dray.scheduler.planning.reconcile.damage import describe_corrupt_record, find_corrupt_records
 from dray.scheduler.store.core.keys import assignment_key, node_key
 from dray.scheduler.store.core.records import ProjectRecord
+from dray.scheduler.store.core.revisions import list_older_revisions
 from dray.scheduler.store.core.snapshot import Snapshot
 
 _QUOTED_NAME_CHARS_MAX: Final = 100  # characters of a name that does not exist
@@ -114,13 +115,8 @@ def find_revision(snapshot: Snapshot, newest: ServiceRecord, number: int) -> Ser
 def revisions_of(snapshot: Snapshot, newest: ServiceRecord) -> list[ServiceRecord]:
     """Return the kept revisions of a service, newest first."""
     key = ServiceKey(newest.project, newest.spec.name)
-    older = [
-        record
-        for (owner, number), record in snapshot.revisions.items()
-        if owner == key and number < newest.revision
-    ]
-    older.sort(key=lambda record: record.revision, reverse=True)
-    return [newest, *older]
+    older = list_older_revisions(snapshot, key)
+    return [newest, *(record for record in older if record.revision < newest.revision)]
 
 
 def find_node(snapshot: Snapshot, name: str) -> NodeRecord:

@@ -6,11 +6,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from dray.cluster.revisions import last_working_revision
+from dray.cluster.revisions import (
+    choose_rollback_revision,
+    group_by_content,
+    has_same_content,
+    may_have_served_traffic,
+)
 from dray.model import RevisionOutcome, ServiceKey, ServiceRecord
 from dray.scheduler.state.core.changes import list_revision_changes
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.outcomes import RevisionOutcomes, observed_outcome
+from dray.scheduler.state.core.outcomes import RevisionOutcomes, is_proven, observed_outcome
 from dray.scheduler.state.core.symptoms import suggest_for_service
 from dray.utils.secret_text import PUBLIC_PATHS
 from dray.views import NextAction, Problem, RecentChange, RolloutState
@@ -35,14 +40,15 @@ def add_recent_change(state: ClusterState, problem: Problem) -> Problem:
     history = outcomes.revision_history(newest)
     began_unix_s = problem.since_unix_s or state.now_unix_s
     is_recent = began_unix_s - newest.created_unix_s < RECENT_S
-    if len(history) < 2 or not (is_recent or history[0].outcome in _UNPROVEN):
+    is_unproven = history[0].outcome in _UNPROVEN and not is_proven(state.snapshot, newest)
+    if len(history) < 2 or not (is_recent or is_unproven):
         return problem
     undo = _suggest_undo(state, key, history)
     actions = (undo, *problem.actions)[:ACTIONS_MAX] if undo else problem.actions
     # After a second attempt, the difference from the first one explains nothing.
     before = history[1]
     if before.outcome is RevisionOutcome.FAILED and not newest.reverted_from:
-        before = last_working_revision(history) or before
+        before = choose_rollback_revision(history) or before
     return replace(problem, change=_describe_change(before, history), actions=actions)
 
 
@@ -57,7 +63,9 @@ def _describe_change(before: ServiceRecord, history: list[ServiceRecord]) -> Rec
         for item in changes[:DIFFERENCES_MAX]
     )
     omitted = len(changes) - len(differences)
-    return RecentChange(after.revision, after.created_unix_s, after.by, differences, omitted)
+    return RecentChange(
+        after.revision, after.created_unix_s, after.by, differences, omitted, after.source_commit
+    )
 
 
 def _suggest_undo(
@@ -68,21 +76,23 @@ def _suggest_undo(
     rollout = state.snapshot.rollouts.get(key)
     if newest.reverted_from or (rollout is not None and rollout.state in _UNDONE):
         return None
-    if newest.spec.keeps_tasks_of(before.spec) and before.outcome is RevisionOutcome.SERVED:
-        replicas = before.spec.mode.replicas
-        if not 0 < replicas < newest.spec.mode.replicas:
-            return None if newest.spec.dray == before.spec.dray else _suggest_revert(key, before)
+    replicas = before.spec.mode.replicas
+    if (
+        newest.spec.keeps_tasks_of(before.spec)
+        and before.outcome is RevisionOutcome.SERVED
+        and 0 < replicas < newest.spec.mode.replicas
+    ):
         scale = suggest_for_service("scale", key, "go back to the earlier number of replicas")
         return replace(scale, command=f"{scale.command}={replicas}", replicas=replicas)
-    if (served := last_working_revision(history)) is None:
+    target = choose_rollback_revision(history)
+    if target is None or has_same_content(target, newest):
         return None
-    revert = _suggest_revert(key, served)
-    is_paused = rollout is not None and rollout.state is RolloutState.PAUSED
-    if rollout is not None and is_paused and rollout.from_revision != served.revision:
-        return replace(revert, command=f"{revert.command} {served.revision}")  # not the default
-    return revert
-
-
-def _suggest_revert(key: ServiceKey, target: ServiceRecord) -> NextAction:
+    # Scaling, or a restart, does not make a content suspect that has served for long.
+    first = group_by_content(history)[0][-1]
+    is_old = newest.created_unix_s - first.created_unix_s >= RECENT_S
+    if is_old and before.outcome is RevisionOutcome.SERVED:
+        return None
+    if not may_have_served_traffic(target, history):
+        return None
     revert = suggest_for_service("revert", key, f"go back to revision {target.revision}")
     return replace(revert, revision=target.revision)

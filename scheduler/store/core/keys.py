@@ -30,6 +30,7 @@ from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLo
 from dray.scheduler.store.core.dns_records import DnsZoneRecord, DnsZoneStatus
 from dray.scheduler.store.core.image_records import TagPinsRecord
 from dray.scheduler.store.core.kept_records import KeptTask, ReplacedSlots
+from dray.scheduler.store.core.release_records import ReleaseRecord
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
 from dray.scheduler.store.core.volume_records import (
@@ -77,6 +78,10 @@ def _parse_numbered(project: str, service: str, number: str) -> tuple[ServiceKey
     return ServiceKey(project, service), int(number)
 
 
+def _parse_release(project: str, number: str) -> tuple[str, int]:
+    return project, int(number)
+
+
 def _parse_slot(project: str, service: str, slot: str) -> SlotKey:
     return SlotKey(project, service, int(slot))
 
@@ -98,6 +103,7 @@ class KeyKind(enum.Enum):
     LEADER = "leader", 0, records.LeaderRecord, "leader"
     SCHEDULER = "schedulers", 1, records.SchedulerRecord, "schedulers"
     PROJECT = "projects", 1, records.ProjectRecord, "projects"
+    RELEASE = "releases", 2, ReleaseRecord, "releases", _parse_release
     SYNC = "syncs", 1, records.SyncRecord, "syncs"
     TAKEOVER = "takeovers", 1, Takeover, "takeovers"
     TAG_PINS = "tag-pins", 1, TagPinsRecord, "tag_pins", str, attrgetter("pins")
@@ -205,6 +211,11 @@ def scheduler_key(scheduler_id: SchedulerId) -> str:
 def project_key(project: str) -> str:
     """Return the key of a project's `ProjectRecord`."""
     return _build_key(KeyKind.PROJECT, (project,))
+
+
+def release_key(project: str, number: int) -> str:
+    """Return the key of a project's `ReleaseRecord`, sorted by its number."""
+    return _build_key(KeyKind.RELEASE, (project, _zero_pad_number(number)))
 
 
 def sync_key(project: str) -> str:

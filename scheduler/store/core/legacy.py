@@ -4,7 +4,8 @@ Nothing is migrated: a record keeps its stored form until it is written for anot
 may create a revision or change a digest, and 904913595 must read whatever is written back.
 
 The rules of the first part are applied when a record is decoded. Those of the second need further
-records, the time, or facts from outside the store, so each has one caller that has them.
+records, the time, or facts from outside the store, so each has one caller that has them. The
+releases of a project that has none stored are inferred in `releases`.
 
 These rules stand elsewhere, because the command line or the nodes need them too:
 

@@ -142,7 +142,7 @@ class ServiceUndo:
 
 @dataclass(frozen=True, slots=True)
 class ApplyUndo:
-    """The state that an apply replaced in a project, kept for rolling it back.
+    """What an apply of 904913595 or earlier replaced in a project. It is only read.
 
     Attributes:
         parts: The earlier form of the networks, volumes and configs that it changed or removed.
@@ -190,11 +190,11 @@ class ProjectRecord:
         request_id: The call that wrote it last, or None.
         by: The user who made that call; empty: unknown.
         promotions: Requested promotions, at most one per service, sorted by its name.
-        undo: What undoes the last apply; None: there is nothing to undo.
+        undo: What undoes the last apply of a scheduler without releases; every write clears it.
         source: The files that it was last deployed from; None: unknown.
         borrowed: The names that it uses and other projects own, sorted.
         kept_volume_owners: The services whose anonymous volumes stay despite `remove_volumes`.
-        release: The number of its newest release; 0: a scheduler without releases wrote this.
+        release: The number of its newest release; 0: none, or an earlier scheduler wrote this.
     """
 
     spec: ProjectSpec

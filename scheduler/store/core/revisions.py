@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final, TypeAlias
 
 from dray.model import ContentKind, ContentRef, ServiceKey, ServiceRecord, ServiceRevision
 from dray.scheduler.store.core.keys import content_key
-from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.snapshot import IndexKey, Snapshot
 
 FileKey: TypeAlias = tuple[ContentKind, str]
 _REVISIONS_SEARCHED_MAX: Final = 100  # more than a service keeps
@@ -28,6 +29,20 @@ def find_last_equivalent(
         if record is not None and record.spec.keeps_tasks_of(own.spec):
             return record
     return own
+
+
+def list_older_revisions(snapshot: Snapshot, key: ServiceKey) -> tuple[ServiceRecord, ...]:
+    """Return the revisions of a service that another one has followed, newest first."""
+    records = _index_revisions(IndexKey(snapshot, (snapshot.revisions,))).get(key, ())
+    return tuple(sorted(records, key=lambda record: record.revision, reverse=True))
+
+
+@lru_cache(maxsize=2)
+def _index_revisions(identity: IndexKey) -> dict[ServiceKey, list[ServiceRecord]]:
+    by_service: dict[ServiceKey, list[ServiceRecord]] = {}
+    for (key, _), record in identity.snapshot.revisions.items():
+        by_service.setdefault(key, []).append(record)
+    return by_service
 
 
 def index_contents(refs: Iterable[ContentRef]) -> dict[FileKey, ContentRef]:

@@ -52,6 +52,7 @@ from dray.scheduler.store.core.records import (
     TokenRecord,
     VolumePin,
 )
+from dray.scheduler.store.core.release_records import ReleaseRecord
 from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
 from dray.scheduler.store.core.volume_records import (
     BackupStatus,
@@ -106,6 +107,7 @@ class Snapshot:
         rollouts: The state of services' rollouts.
         job_verdicts: The results of jobs' slots that ended.
         projects: The projects, without their services.
+        releases: The stored releases, by project and number; see `releases.list_releases`.
         contents: Configs, secrets and credentials without their bytes, by key of the store.
         leader: The leader; None: there was none at that revision.
         schedulers: The running schedulers.
@@ -221,6 +223,7 @@ class Snapshot:
     protection: ProtectionRecord | None = None
     entry: EntrySettings | None = None
     entry_decision: EntryDecision | None = None
+    releases: Mapping[tuple[str, int], ReleaseRecord] = field(default_factory=dict)
 
     def list_uncreated_slots(self, record: ServiceRecord) -> list[int]:
         """Return the slots of a stopped service that are to have a container, and have none."""

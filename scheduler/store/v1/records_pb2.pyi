@@ -217,7 +217,7 @@ class ProjectRecord(_message.Message):
     by: _builtins.str
     """The user who made that call; empty: it is not known."""
     release: _builtins.int
-    """The number of its newest release. 0: a scheduler without releases wrote the record last."""
+    """The number of its newest release. 0: none, or a scheduler without releases wrote the record."""
     @_builtins.property
     def spec(self) -> _spec_pb2.ProjectSpec:
         """What was asked, with `services` empty and without the bytes of configs and secrets."""
@@ -238,7 +238,7 @@ class ProjectRecord(_message.Message):
 
     @_builtins.property
     def undo(self) -> Global___ApplyUndo:
-        """What undoes the last apply. Absent: there is nothing to undo."""
+        """What undoes the last apply of a scheduler without releases. Every write clears it."""
 
     @_builtins.property
     def source(self) -> _spec_pb2.ProjectSource:
@@ -312,8 +312,126 @@ class BorrowedName(_message.Message):
 Global___BorrowedName: _TypeAlias = BorrowedName  # noqa: Y015
 
 @_typing.final
+class ReleaseRecord(_message.Message):
+    """One numbered version of a project. Only the fields from `state` on ever change."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    CONTENTS_FIELD_NUMBER: _builtins.int
+    IMAGES_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    PROJECT_CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    REVERTED_FROM_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    FAILED_SERVICES_FIELD_NUMBER: _builtins.int
+    IS_REVERTED_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    """The release's number, from 1."""
+    created_unix_s: _builtins.float
+    """When it was stored."""
+    by: _builtins.str
+    """The user who made it; empty: unknown."""
+    project_created_unix_s: _builtins.float
+    """Tells it from the releases of a removed project of the same name."""
+    reverted_from: _builtins.int
+    """The release whose content it has restored; 0: none."""
+    state: _cluster_pb2.ReleaseState.ValueType
+    """How it ended; deploying while it is the newest."""
+    is_reverted: _builtins.bool
+    """A user has returned from it, or from one of its services."""
+    snapshot_id: _builtins.str
+    """The snapshot of the replicated volumes from its end; empty: there is none."""
+    @_builtins.property
+    def parts(self) -> _spec_pb2.ProjectSpec:
+        """The project's networks, volumes, configs and backup policies."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReleasedService]:
+        """The project's services, sorted by name."""
+
+    @_builtins.property
+    def contents(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.ContentRef]:
+        """The contents of its configs."""
+
+    @_builtins.property
+    def images(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_pb2.TagPin]:
+        """What the project's image names meant."""
+
+    @_builtins.property
+    def source(self) -> _spec_pb2.ProjectSource:
+        """The files and the commit that it was deployed from. Absent: unknown."""
+
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What differs from the release before, for people; at most 21."""
+
+    @_builtins.property
+    def failed_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services that have failed in it, sorted; at most 100."""
+
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+        parts: _spec_pb2.ProjectSpec | None = ...,
+        services: _abc.Iterable[Global___ReleasedService] | None = ...,
+        contents: _abc.Iterable[_state_pb2.ContentRef] | None = ...,
+        images: _abc.Iterable[_cluster_pb2.TagPin] | None = ...,
+        source: _spec_pb2.ProjectSource | None = ...,
+        created_unix_s: _builtins.float = ...,
+        by: _builtins.str = ...,
+        project_created_unix_s: _builtins.float = ...,
+        reverted_from: _builtins.int = ...,
+        changes: _abc.Iterable[_builtins.str] | None = ...,
+        state: _cluster_pb2.ReleaseState.ValueType = ...,
+        failed_services: _abc.Iterable[_builtins.str] | None = ...,
+        is_reverted: _builtins.bool = ...,
+        snapshot_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["parts", b"parts", "source", b"source"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changes", b"changes", "contents", b"contents", "created_unix_s", b"created_unix_s", "failed_services", b"failed_services", "images", b"images", "is_reverted", b"is_reverted", "number", b"number", "parts", b"parts", "project_created_unix_s", b"project_created_unix_s", "reverted_from", b"reverted_from", "services", b"services", "snapshot_id", b"snapshot_id", "source", b"source", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleaseRecord: _TypeAlias = ReleaseRecord  # noqa: Y015
+
+@_typing.final
+class ReleasedService(_message.Message):
+    """A service of a release."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    SERVICE_REVISION_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    """Name of the service."""
+    service_revision: _builtins.int
+    """The revision that brought its content."""
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        service_revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service", "service_revision", b"service_revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleasedService: _TypeAlias = ReleasedService  # noqa: Y015
+
+@_typing.final
 class ApplyUndo(_message.Message):
-    """What an apply replaced in a project."""
+    """What an apply of 904913595 or earlier replaced in a project. It is only read."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -150,7 +150,7 @@ async def test_scale_restart_and_revert_each_create_a_revision(new_store: NewSto
         assert (reply.service.revision, reply.service.kind) == (5, ChangeKind.REPLACED)
         (newest, *_) = (await client.list_revisions("shop", "web")).revisions
         assert newest.reverted_from == 1
-        assert newest.spec.mode.replicas == 1
+        assert newest.spec.mode.replicas == 3
         with pytest.raises(NotFound, match="no revision 99"):
             await client.revert_service("shop", "web", 99)
         with pytest.raises(RevisionConflict):

@@ -43,11 +43,12 @@ async def test_apply_scale_and_revert_over_quota_are_refused_but_scaling_down_is
             assert [each.name for each in (await root.list_projects()).projects] == ["shop"]
             with pytest.raises(ResourceExhausted):
                 await elsewhere.scale_services("shop", {"web": 9}, Write(dry_run=True))
-            await dan.scale_services("shop", {"web": 1})
+            await dan.apply_project(project_of(a_service(reservations=reserving(6))))
+            await dan.apply_project(project_of(web(1)))
             await dan.apply_project(project_of(web(3), name="shop-test"))
             await made.write()
             with pytest.raises(ResourceExhausted):
-                await elsewhere.revert_service("shop", "web")  # to 6 replicas
+                await elsewhere.revert_service("shop", "web")  # to 6 CPUs
 
             # Two that fit alone, and not together, at the same moment.
             done = await asyncio.gather(

@@ -149,7 +149,7 @@ async def test_the_last_working_release_is_not_pruned_after_many_failed_ones() -
         for number in range(made.first.mirror.snapshot.cluster.limits.revisions_max + 2):
             await deploy(made, client, release(f"bad{number}"), works=False)
         await deploy(made, client, release("good"))
-        await client.apply_project(release("good", "other"))  # forgets the undo of that apply
+        await client.apply_project(release("good", "other"))
         await client.scale_services("shop", {"other": 2})
         await client.revert_service("shop", "web")
         assert "web:1" in images(made)
@@ -196,8 +196,7 @@ async def test_a_project_revert_restores_configs_but_keeps_secrets_and_scaling()
         snapshot = made.first.mirror.snapshot
         assert any(config.hex() in key for key in snapshot.contents)
         assert snapshot.services[a_key("web")].spec.mode.replicas == 4
-        with pytest.raises(FailedPrecondition, match="no earlier release"):
-            await client.revert_project("shop")
+        assert (await client.revert_project("shop")).is_unchanged
 
 
 async def test_a_project_revert_after_an_automatic_rollback_replaces_no_tasks() -> None:
@@ -239,13 +238,13 @@ async def test_a_project_revert_skips_an_apply_that_only_started_stopped_service
         assert made.first.mirror.snapshot.services[a_key("web")].spec.mode.replicas == 1
 
 
-async def test_a_revert_that_would_change_nothing_is_refused() -> None:
+async def test_a_new_secret_is_no_release_to_revert() -> None:
     """The last apply changed only a secret, and secrets are not reverted."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
         await deploy(made, client, release("1", secret=b"a"))
         await deploy(made, client, release("1", secret=b"b"))
-        with pytest.raises(FailedPrecondition, match="would change nothing"):
+        with pytest.raises(FailedPrecondition, match="no earlier release"):
             await client.revert_project("shop")
 
 

@@ -13,13 +13,14 @@ from dray.model import (
     FileMount,
     LocalPath,
     LocalPlace,
+    ProjectSpec,
     SecretSpec,
 )
 from dray.scheduler.commands.core.rules import revision_files
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.records import ContentRecord, RolloutVerdict
+from dray.scheduler.store.core.records import ApplyUndo, ContentRecord, RolloutVerdict, ServiceUndo
 from dray.scheduler.store.core.revisions import build_store_key
 from dray.scheduler.store.interface import Delete, Put
 from dray.views import ChangeKind, RolloutState
@@ -95,16 +96,18 @@ async def read_files(made, revision=None, name="web"):
     return [made.first.sealer.unseal(decode_as(item, ContentRecord)).content for item in items]
 
 
-async def forget_files(made):
+async def forget_files(made, undo):
     """Leave the store as df158fcf would have: no revision names files, and old ones are gone."""
     snapshot = made.first.mirror.snapshot
     records = {keys.service_key(key): record for key, record in snapshot.services.items()}
     records |= {keys.revision_key(*index): record for index, record in snapshot.revisions.items()}
-    project = snapshot.projects["shop"]
+    project = replace(snapshot.projects["shop"], undo=undo, release=0)
     kept = {build_store_key("shop", ref) for ref in (*project.contents, *project.undo.contents)}
     await made.write(
         *(Put(key, encode(replace(record, files=()))) for key, record in records.items()),
         *(Delete(key) for key in snapshot.contents.keys() - kept),
+        *(Delete(keys.release_key(*index)) for index in snapshot.releases),
+        Put(keys.project_key("shop"), encode(project)),
     )
 
 
@@ -270,7 +273,8 @@ async def test_a_rollback_of_an_earlier_release_keeps_its_file_through_later_dep
         await with_nodes(made, 2)
         await deploy(made, client, release(b"good"))
         await fail(made, client, release(b"bad"))
-        await forget_files(made)
+        good = made.first.mirror.snapshot.service_revision(a_key("web"), 1).files
+        await forget_files(made, ApplyUndo(ProjectSpec("shop"), (ServiceUndo("web", 1),), good))
         assert await read_files(made, 1) == [b"good"]
         for version in "123":
             other = project_of(a_service("other", image=f"other:{version}"))
@@ -287,7 +291,7 @@ async def test_a_revert_says_if_an_earlier_release_has_not_kept_a_file():
         for version, content in (("1", b"a"), ("2", b"b"), ("2", b"c")):
             await deploy(made, client, release(content, version=version))
         await client.apply_project(project_of(a_service("other")), is_partial=True)
-        await forget_files(made)
+        await forget_files(made, ApplyUndo(ProjectSpec("shop"), (ServiceUndo("other"),)))
         with pytest.raises(FailedPrecondition, match="not kept the content of c00 in revision 2"):
             await client.revert_service("shop", "web")
         (warning,) = (await client.revert_service("shop", "web", 1)).header.warnings

@@ -45,7 +45,7 @@ TABLE = {
     "GetNode": f"{READERS} tenant other-tenant node",
     "ListTasks": f"{READERS} tenant node",
     "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "
-    "ListProtectedVolumes ListReplicatedVolumes ListProblems ListRisks "
+    "ListProtectedVolumes ListReplicatedVolumes ListProblems ListRisks ListReleases "
     "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
         f"{READERS} tenant"
     ),

@@ -72,7 +72,7 @@ async def test_an_up_runs_exited_services_again_but_no_schedule_or_pre_start_ste
             await made.write()
             revisions = list_revisions(made)
             assert (revisions.keys(), revisions["migrate"]) == ({"migrate", "seed"}, 2)
-        assert made.first.mirror.snapshot.projects["shop"].undo is None
+        assert made.first.mirror.snapshot.projects["shop"].release == 1
 
 
 async def test_a_run_repeats_the_exited_dependencies_of_its_service(file):

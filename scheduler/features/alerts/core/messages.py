@@ -50,6 +50,8 @@ def omit_output(problem: Problem) -> Problem:
     if not problem.service or problem.kind == ProblemKind.CERTIFICATE:
         return problem
     change = problem.change and replace(problem.change, differences=(), omitted=0)
+    if change and change.commit:
+        change = replace(change, commit=replace(change.commit, subject=""))
     return replace(problem, message=problem.message.partition(": ")[0], cause="", change=change)
 
 

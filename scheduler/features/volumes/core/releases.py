@@ -28,6 +28,7 @@ from dray.scheduler.planning.replication.groups import VolumeGroup, lineage_of, 
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.releases import choose_revert_release, list_releases
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import (
     ReplicaPromotion,
@@ -58,9 +59,13 @@ def list_project_groups(groups: Sequence[VolumeGroup], project: str) -> list[Vol
 
 
 def get_undo_snapshot_id(snapshot: Snapshot, project: str) -> str:
-    """Return the snapshot from before the apply that a revert undoes; empty: there is none."""
-    record = snapshot.projects.get(project)
-    return record.undo.snapshot_id if record and record.undo else ""
+    """Return the snapshot from the end of the release that a revert returns to; empty: none.
+
+    After a revert there is none, so that repeating it sets no data aside.
+    """
+    releases = list_releases(snapshot, project)
+    target = choose_revert_release(releases)
+    return target.snapshot_id if target and not releases[0].reverted_from else ""
 
 
 def list_obsolete(stored: PoolVolume, needed_id: str) -> tuple[str, ...]:
@@ -127,16 +132,29 @@ def pin_new_lineage(
 
 
 def draft_data_revert(
-    view: ReplicationView, project: str, reports: Mapping[NodeId, ReplicaReport], call: WriteContext
+    view: ReplicationView,
+    project: str,
+    reports: Mapping[NodeId, ReplicaReport],
+    call: WriteContext,
+    to_release: int | None = None,
 ) -> Draft:
-    """Undo the last apply of a project, and mark its replicated volumes for its snapshot.
+    """Revert a project, and mark its replicated volumes for the snapshot of that release.
 
     Raises:
         DrayError: The services or one of the volumes cannot be reverted.
     """
     snapshot = view.snapshot
-    draft = revert_project(snapshot, project, call)
+    draft = revert_project(snapshot, project, call, to_release)
     chosen = find_release_snapshot(view, project, reports)
+    number = draft.reply.to_release
+    target = next(one for one in list_releases(snapshot, project) if one.number == number)
+    if draft.reply.is_unchanged or target.snapshot_id != chosen.snapshot_id:
+        raise FailedPrecondition(
+            f"project {project} has the content of release {number} already"
+            if draft.reply.is_unchanged
+            else f"project {project} has no snapshot from the end of release {number}",
+            hint=_PLAIN_REVERT_HINT.format(project),
+        )
     groups = list_project_groups(list_groups(snapshot), project)
     volumes = [volume for group in groups for volume in group.replicated]
     mounting = {key.service for group in groups for key in group.services}
@@ -150,6 +168,7 @@ def draft_data_revert(
         services=draft.reply.services,
         kept_secrets=draft.reply.kept_secrets,
         release=draft.reply.release,
+        to_release=number,
         snapshot_id=chosen.snapshot_id,
         age_s=chosen.age_s,
         volumes=names,

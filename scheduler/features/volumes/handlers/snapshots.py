@@ -100,7 +100,8 @@ class SnapshotHandlers(VolumeHandlers):
         view, commit = term.view(), self._app.get(InventoryHandlers).commit_with_existing_data
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            made = draft_data_revert(replace(view, snapshot=snapshot), project, reports, call)
+            current, number = replace(view, snapshot=snapshot), request.to_release or None
+            made = draft_data_revert(current, project, reports, call, number)
             if request.snapshot_id not in ("", made.reply.snapshot_id):
                 raise FailedPrecondition(
                     f"project {project} was deployed again meanwhile",

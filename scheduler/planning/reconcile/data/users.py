@@ -32,6 +32,7 @@ from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
     list_project_volumes,
 )
 from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
+from dray.scheduler.store.core.releases import list_earlier_volumes
 from dray.scheduler.store.core.snapshot import IndexKey, Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, could_expand_to, has_placeholders, value_scope
 
@@ -254,9 +255,8 @@ class _MountIndex:
     def get_volumes(self, name: str) -> tuple[_VolumesByKey, _VolumesByKey]:
         """Return a project's volumes, and the earlier form of those that its last apply changed."""
         if name not in self._volumes:
-            project = self._snapshot.projects.get(name)
             current = list_project_volumes(self._snapshot, name)
-            earlier = project.undo.parts.volumes if project and project.undo else ()
+            earlier = reversed(list_earlier_volumes(self._snapshot, name))
             self._volumes[name] = ({v.key: v for v in current}, {v.key: v for v in earlier})
         return self._volumes[name]
 

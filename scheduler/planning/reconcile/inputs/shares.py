@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dray.data.kinds import DataKind, classify_mount, writes_named_data
 from dray.model import GLOBAL_KINDS, MountKind, ServiceRecord
 from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.releases import list_earlier_volumes
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, could_expand_to, has_placeholders, value_scope
 
@@ -44,7 +45,7 @@ def _list_written_data(snapshot: Snapshot, record: ServiceRecord) -> Iterator[tu
     """Yield the written volumes and paths whose names stay the same for a replica's next task."""
     container, project = record.spec.task.container, snapshot.projects.get(record.project)
     # An old task may mount a key that the last apply has removed.
-    earlier = project.undo.parts.volumes if project and project.undo else ()
+    earlier = list_earlier_volumes(snapshot, record.project) if container.mounts else ()
     for mount in filter(writes_named_data, container.mounts):
         is_volume = mount.kind is MountKind.VOLUME
         volumes = (*project.spec.volumes, *earlier) if project and is_volume else ()

@@ -76,6 +76,7 @@ def test_task_json_has_stable_keys() -> None:
         "is_replaced",
         "interruption",
         "urls",
+        "commit",
     ]
     assert (running["state"], running["health"], running["attempt"]) == ("running", "healthy", 2)
     assert running["since"] == "2023-11-14T22:12:20.000Z"

@@ -109,13 +109,14 @@ def test_a_revert_restores_policies_but_keeps_the_higher_retention(shop):
     assert shop.backups == (BIND, replace(DATA, keep=30))
 
 
-def test_a_revert_leaves_a_policy_that_was_changed_later(shop):
-    """An apply that changes no service is not what a revert undoes."""
+def test_a_changed_policy_is_a_release_of_its_own(shop):
+    """A revert undoes it, and leaves the services of the release before."""
     newer = load_project(FILE.replace("db:1", "db:2"))
     for target in ("second", "third"):
         shop.apply(replace(newer, backups=(BIND, replace(DATA, target=target))))
     shop.snapshot = revert_project(shop.snapshot, "shop", call_as("root")).snapshot_after
-    assert shop.backups[1].target == "third"
+    assert shop.backups[1].target == "second"
+    assert shop.snapshot.services[ServiceKey("shop", "db")].revision == 2
 
 
 def test_a_service_revert_drops_the_policy_of_a_bind_path_no_longer_mounted(shop):

@@ -91,7 +91,7 @@ def test_a_revert_never_returns_to_a_stop():
     shop = Shop()
     shop.apply(shop.web.scaled(0))
     shop.apply(shop.web)
-    assert choose_rollback_revision(shop.list_revisions()).revision == 1
+    assert choose_rollback_revision(shop.list_revisions()) is None
 
 
 def test_a_revert_names_the_build_that_it_replaces():

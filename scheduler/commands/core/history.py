@@ -1,0 +1,161 @@
+"""Decides whether a project's write makes a release, and which releases are kept."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.cluster.revisions import has_same_content
+from dray.model import GitCommit, ProjectSource, ServiceRecord
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import release_key
+from dray.scheduler.store.core.records import ProjectRecord
+from dray.scheduler.store.core.release_records import ReleasedService, ReleaseRecord
+from dray.scheduler.store.core.releases import (
+    RELEASES_MAX,
+    build_release,
+    choose_revert_release,
+    find_released_revision,
+    limit_changes,
+    list_changes,
+    list_releases,
+    mark_reverted,
+)
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Delete, Operation, Put
+from dray.views import ServiceChange
+from dray.views.text import RESTART_PATH, join_truncated
+
+_PATHS_SHOWN_MAX: Final = 3  # of one service in a release's changes
+_PATH_CHARS_MAX: Final = 60
+_NO_CONTENT_PATHS: Final = frozenset({RESTART_PATH, "deploy.replicas"})
+
+
+@dataclass(frozen=True, slots=True)
+class ReleaseOrigin:
+    """Where the content of a write comes from.
+
+    Attributes:
+        commit: The commit of its files; None: unknown.
+        restored: The release that it returns to; None: it is no revert of the project.
+    """
+
+    commit: GitCommit | None = None
+    restored: ReleaseRecord | None = None
+
+
+UNKNOWN_ORIGIN: Final = ReleaseOrigin()
+
+
+class ReleaseHistory:
+    """The releases of a project during one write, newest first."""
+
+    def __init__(self, snapshot: Snapshot, project: str, origin: ReleaseOrigin) -> None:
+        self._snapshot = snapshot
+        self._project = project
+        self._origin = origin
+        self.releases = list_releases(snapshot, project)
+        self.next_number = self.releases[0].number + 1 if self.releases else 1
+
+    def build_next(
+        self,
+        record: ProjectRecord,
+        contents: Mapping[str, ServiceRecord | None],
+        changes: Sequence[ServiceChange],
+        *,
+        has_new_images: bool,
+    ) -> ReleaseRecord | None:
+        """Return the release that the write makes; None: it changes no part of one.
+
+        Args:
+            record: The project afterwards.
+            contents: The revisions that bring a new content, by service; None: it is removed.
+        """
+        last, stored = next(iter(self.releases), None), self._snapshot.projects.get(self._project)
+        if record.is_removing or not (last or contents):
+            return None
+        old = {entry.service: entry.service_revision for entry in last.services} if last else {}
+        new = {name: number for name, number in old.items() if name not in contents}
+        new |= {name: revision.revision for name, revision in contents.items() if revision}
+        release = build_release(record, self.next_number, new)
+        before = build_release(stored, 0, old) if stored and last else None
+        details = {change.service: _summarize(change) for change in changes if change.changes}
+        texts = list_changes(before, release, details) or ["images"] * has_new_images
+        if not texts:
+            return None
+        restored = self._origin.restored
+        commit = self._origin.commit or self._find_restored_commit(release, contents)
+        return replace(
+            release,
+            source=with_commit(record.source, commit),
+            reverted_from=restored.number if restored else 0,
+            changes=limit_changes(texts),
+        )
+
+    def _find_restored_commit(
+        self, release: ReleaseRecord, contents: Mapping[str, ServiceRecord | None]
+    ) -> GitCommit | None:
+        """Return the commit of the earlier release that the revert of a service has arrived at."""
+        if not contents or not all(one and one.reverted_from for one in contents.values()):
+            return None
+        entries = {*release.services}
+
+        def is_restored(entry: ReleasedService) -> bool:
+            old = find_released_revision(self._snapshot, self._project, entry)
+            new = contents.get(entry.service)
+            return old is not None and new is not None and has_same_content(old, new)
+
+        for earlier in self.releases:
+            differing = {*earlier.services} - entries
+            if len(earlier.services) == len(entries) and all(map(is_restored, differing)):
+                return earlier.source.commit if earlier.source else None
+        return None
+
+    def append(
+        self,
+        release: ReleaseRecord,
+        ended: Sequence[ReleaseRecord],
+        revisions: Sequence[ServiceRecord],
+        kept_max: int,
+    ) -> None:
+        """Add the write's release, which brings `revisions`, after the `ended` ones."""
+        earlier = mark_reverted(self._snapshot, ended, revisions)
+        if release.reverted_from:
+            earlier = [
+                replace(one, is_reverted=True) if one.number > release.reverted_from else one
+                for one in earlier
+            ]
+        releases = [release, *earlier]
+        target, count = choose_revert_release(releases), max(2, min(RELEASES_MAX, kept_max))
+        self.releases = [*releases[:count], *(one for one in releases[count:] if one is target)]
+
+    def build_table(self) -> Mapping[tuple[str, int], ReleaseRecord]:
+        """Return `Snapshot.releases` after the write."""
+        table = {
+            key: one for key, one in self._snapshot.releases.items() if key[0] != self._project
+        }
+        return table | {(self._project, release.number): release for release in self.releases}
+
+    def list_writes(self) -> Iterator[Operation]:
+        """Yield the writes of the releases that are new, changed or no longer kept."""
+        stored = {
+            key[1]: one for key, one in self._snapshot.releases.items() if key[0] == self._project
+        }
+        for release in self.releases:
+            if stored.pop(release.number, None) != release:
+                yield Put(release_key(self._project, release.number), encode(release))
+        yield from (Delete(release_key(self._project, number)) for number in stored)
+
+
+def with_commit(source: ProjectSource | None, commit: GitCommit | None) -> ProjectSource | None:
+    """Return a project's source with another commit."""
+    if source is None and commit is None:
+        return None
+    return replace(source or ProjectSource(), commit=commit)
+
+
+def _summarize(change: ServiceChange) -> str:
+    """Return the paths that differ in a service; their values may be secret."""
+    paths = (item.path for item in change.changes if item.path not in _NO_CONTENT_PATHS)
+    return join_truncated([path[:_PATH_CHARS_MAX] for path in paths], _PATHS_SHOWN_MAX)
