@@ -41,7 +41,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="`missing` resolves only the tags that are new to the project (default: always)",
     )
     for flags, text in (
-        ("--dry-run", "only show which tags have moved"),
+        ("--dry-run", "only show which tags and base images have moved"),
         ("--include-deps", "also pull the images of the services that they depend on"),
         ("--ignore-buildable", "leave out the images that a service builds"),
         ("--ignore-pull-failures", "exit with 0 even if an image cannot be pulled"),
@@ -56,6 +56,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Pull the images, and list what has changed."""
     from dray.cli.views.pulls import PullView
+    from dray.deploy.images.base_images import BaseImage, check_base_images
     from dray.deploy.images.pull_results import PullStatus
     from dray.deploy.images.pulling import PullOptions, pull_images
 
@@ -63,11 +64,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     options = PullOptions(args.policy == "missing", args.ignore_buildable, args.dry_run)
     output = Context(context.settings, context.out, io.StringIO()) if args.quiet else context
     results = context.call(lambda client: pull_images(client, loaded, options, environment, output))
+    bases: dict[str, BaseImage] = {}
+    if args.dry_run and loaded.builds and not (args.ignore_buildable or options.only_missing):
+        bases = context.call(lambda c: check_base_images(c, loaded, environment, context.warn))
     if args.dry_run or not (args.quiet and context.is_table):
         # The table of a pull is progress, as in Compose: scripts expect no standard output.
         is_progress = context.is_table and not args.dry_run
         stream = context.err if is_progress else context.out
-        Context(context.settings, stream, context.err).print_result(PullView(results))
+        Context(context.settings, stream, context.err).print_result(PullView(results, bases))
     failed = [result for result in results if result.status is PullStatus.FAILED]
     for result in failed:
         context.warn(f"cannot pull {result.image} for {result.service}: {result.reason}")
