@@ -4,6 +4,7 @@ from .backups import BackupPolicy as BackupPolicy
 from .cluster import ClusterLimits as ClusterLimits
 from .cluster import ClusterRecord as ClusterRecord
 from .cluster import GossipKey as GossipKey
+from .commits import GitCommit as GitCommit
 from .confinement import Confinement as Confinement
 from .container import BindOptions as BindOptions
 from .container import ContainerSpec as ContainerSpec
@@ -71,6 +72,12 @@ from .ingress import IngressRoute as IngressRoute
 from .ingress import IngressScheme as IngressScheme
 from .ingress import RequestCounts as RequestCounts
 from .ingress import RouteRequests as RouteRequests
+from .keys import NO_EPOCH as NO_EPOCH
+from .keys import Epoch as Epoch
+from .keys import ServiceKey as ServiceKey
+from .keys import ServiceRevision as ServiceRevision
+from .keys import SlotKey as SlotKey
+from .keys import StoreRevision as StoreRevision
 from .members import MemberState as MemberState
 from .members import ReachKind as ReachKind
 from .mesh import MeshEntry as MeshEntry
@@ -96,7 +103,6 @@ from .project import ConfigSpec as ConfigSpec
 from .project import IpamPool as IpamPool
 from .project import LocalDirectory as LocalDirectory
 from .project import NetworkSpec as NetworkSpec
-from .project import GitCommit as GitCommit
 from .project import ProjectSource as ProjectSource
 from .project import ProjectSpec as ProjectSpec
 from .project import SecretSpec as SecretSpec
@@ -152,18 +158,12 @@ from .state import TaskAssignment as TaskAssignment
 from .state import TaskSpecEntry as TaskSpecEntry
 from .state import TrafficShare as TrafficShare
 from .task import ASLEEP_UNTIL_UNIX_S as ASLEEP_UNTIL_UNIX_S
-from .task import NO_EPOCH as NO_EPOCH
 from .task import PORT_TIMEOUT_S as PORT_TIMEOUT_S
 from .task import TERMINAL_ATTEMPT_STATES as TERMINAL_ATTEMPT_STATES
 from .task import AttemptReport as AttemptReport
 from .task import AttemptState as AttemptState
-from .task import Epoch as Epoch
 from .task import ExpectedPorts as ExpectedPorts
 from .task import Health as Health
-from .task import ServiceKey as ServiceKey
-from .task import ServiceRevision as ServiceRevision
-from .task import SlotKey as SlotKey
-from .task import StoreRevision as StoreRevision
 from .task import TaskPorts as TaskPorts
 from .task import TaskUsage as TaskUsage
 from .values import StringMap as StringMap

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dray.model.task import Epoch, Health, SlotKey
+from dray.model.keys import Epoch, SlotKey
+from dray.model.task import Health
 from dray.names import TaskId
 
 

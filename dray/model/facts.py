@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
 from dray.model.endpoints import Endpoint
+from dray.model.keys import ServiceKey, ServiceRevision
 from dray.model.members import MemberState, ReachKind
 from dray.model.ports import PublishedPort
-from dray.model.task import ServiceKey, ServiceRevision
 from dray.names import NodeId
 
 FACTS_BYTES_MAX: Final = 65_536  # of all facts of one node; peers receive no more

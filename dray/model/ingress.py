@@ -7,7 +7,7 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from dray.model.task import ServiceKey
+from dray.model.keys import ServiceKey
 from dray.model.values import StringMap
 from dray.names import TaskId
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.model.backups import BackupPolicy
+from dray.model.commits import GitCommit
 from dray.model.container import ContainerSpec, MountKind
 from dray.model.extensions import PackingPolicy
 from dray.model.service import ServiceSpec
@@ -228,22 +229,6 @@ class SecretSpec:
         return (
             f"SecretSpec(key={self.key!r}, name={self.name!r}, content=<{len(self.content)} bytes>)"
         )
-
-
-@dataclass(frozen=True, slots=True)
-class GitCommit:
-    """The git commit that a project's files come from.
-
-    Attributes:
-        id: The commit's full id: 40 or 64 lower-case hexadecimal digits.
-        subject: The first line of the commit's message. The cluster cuts it to 200 bytes, and
-            replaces characters that are not printable.
-        has_changes: Whether the checkout had changed or untracked files; None: unknown.
-    """
-
-    id: str
-    subject: str = ""
-    has_changes: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.images import is_sent, project_image_name, reference_for_copied_image, spare_image_name
+from dray.model.commits import GitCommit
 from dray.model.confinement import Confinement
 from dray.model.contents import ContentRef
 from dray.model.extensions import SessionAffinity
-from dray.model.project import GitCommit
+from dray.model.keys import ServiceKey, ServiceRevision
 from dray.model.service import GLOBAL_KINDS, JOB_KINDS, ServiceSpec
-from dray.model.task import ServiceKey, ServiceRevision
 from dray.names import RequestId
 
 if TYPE_CHECKING:

@@ -13,17 +13,11 @@ from dataclasses import dataclass
 from dray.model.confinement import Confinement
 from dray.model.contents import ContentRef
 from dray.model.extensions import UnhealthyAction
+from dray.model.keys import Epoch, ServiceKey, ServiceRevision, SlotKey, StoreRevision
 from dray.model.ports import PublishedPort
 from dray.model.project import NetworkSpec, VolumeSpec
 from dray.model.service import Dependency, TaskTemplate
-from dray.model.task import (
-    Epoch,
-    ExpectedPorts,
-    ServiceKey,
-    ServiceRevision,
-    SlotKey,
-    StoreRevision,
-)
+from dray.model.task import ExpectedPorts
 from dray.model.values import StringMap
 from dray.names import ClusterId, NodeId, TaskId
 

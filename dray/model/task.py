@@ -1,4 +1,4 @@
-"""Defines task identifiers (slot, leader epoch), and the status and usage that nodes report.
+"""Defines the status and usage that nodes report for a task.
 
 Separate from `state`, so that listing tasks does not import the full task spec.
 """
@@ -7,72 +7,15 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass
-from typing import Final, NewType
+from typing import Final
 
 from dray.names import TaskId
-
-StoreRevision = NewType("StoreRevision", int)
-"""etcd's revision of the whole store; only grows within one generation.
-
-Never confused with a service revision.
-"""
-
-ServiceRevision = NewType("ServiceRevision", int)
-"""Number of an accepted change of a service, from 1."""
-
-
-@dataclass(frozen=True, slots=True, order=True)
-class Epoch:
-    """The leader's term, ordered as a pair.
-
-    A restore from backup raises the generation, an election the other part.
-
-    Attributes:
-        generation: How often the cluster was restored from a backup, from 1.
-        create_revision: Store revision at which the leader key was created.
-    """
-
-    generation: int
-    create_revision: int
-
 
 ASLEEP_UNTIL_UNIX_S: Final = 253_370_764_800.0
 """The next attempt time of a task scaled to zero: the year 9999, unless a client connects."""
 
 PORT_TIMEOUT_S: Final = 900.0
 """How long a task without a health check may take to listen, before it counts as unhealthy."""
-
-NO_EPOCH: Final = Epoch(0, 0)
-"""Below every real term."""
-
-
-@dataclass(frozen=True, slots=True, order=True)
-class ServiceKey:
-    """A service in the cluster: project and name."""
-
-    project: str
-    service: str
-
-
-@dataclass(frozen=True, slots=True, order=True)
-class SlotKey:
-    """Identifies one replica of a service by its number.
-
-    Attributes:
-        project: Project.
-        service: Service.
-        slot: Number from 1. A global service has one slot a node, numbered by the leader and kept
-            while the node exists.
-    """
-
-    project: str
-    service: str
-    slot: int
-
-    @property
-    def service_key(self) -> ServiceKey:
-        """The service that the slot belongs to."""
-        return ServiceKey(self.project, self.service)
 
 
 class AttemptState(enum.IntEnum):

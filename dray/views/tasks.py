@@ -66,6 +66,8 @@ class Task:
         is_queued: The slot has no task and waits for a dependency, a volume operation or its turn,
             so no node has refused it. None: it has a task.
         commit: The commit that `runs_revision` was deployed from. None: unknown.
+        is_up_to_date: `runs_revision` is the service's newest revision, so no update is due. False:
+            also unknown.
     """
 
     slot: SlotKey
@@ -90,6 +92,7 @@ class Task:
     urls: tuple[str, ...] = ()
     is_queued: bool | None = None
     commit: GitCommit | None = None
+    is_up_to_date: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.clock import SystemClock
-from dray.model import GLOBAL_KINDS
-from dray.utils.concurrency import run_both
 from dray.utils.polling import poll
-from dray.views import RolloutState, Service, SlotState, Task, TaskTarget
+from dray.views import SlotState, Task, TaskTarget
+lazy from dray.model import GLOBAL_KINDS
+lazy from dray.utils.concurrency import run_both
+lazy from dray.views import RolloutState, Service
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -30,6 +31,11 @@ async def wait_for_containers(
 
     Where none runs, the slot is returned: the scheduler finds an exited one, or gives the reason.
     """
+    if not is_all:  # usually the tasks suffice, and decoding a service would take 40 ms
+        listed = await client.list_tasks(target.project, [target.service])
+        first = next(iter(_select_replicas(listed.tasks, target)), None)
+        if first and first.is_up_to_date and first.state in _RUNNING_STATES:
+            return [TaskTarget(first.task_id, target.project)]
     name, is_announced = f"{target.project}/{target.service}", False
     async for elapsed_s in poll(SystemClock(), POLL_INTERVAL_S, START_TIMEOUT_S):
         service, tasks = await fetch_replicas(client, target)
@@ -54,15 +60,20 @@ async def wait_for_containers(
 
 
 async def fetch_replicas(client: Client, target: ServiceTarget) -> tuple[Service, list[Task]]:
-    """Return a service, and for each slot of the target its newest task that runs, or else any."""
+    """Return a service, and a task for each slot of the target."""
     found, listed = await run_both(
         client.get_service(target.project, target.service),
         client.list_tasks(target.project, [target.service]),
     )
     service = found.service
     assert service is not None
+    return service, _select_replicas(listed.tasks, target)
+
+
+def _select_replicas(listed: Sequence[Task], target: ServiceTarget) -> list[Task]:
+    """Return for each slot of the target its newest task that runs, or else any."""
     tasks = sorted(
-        listed.tasks,
+        listed,
         key=lambda task: (task.slot.slot, task.state in _RUNNING_STATES, task.runs_revision),
     )
     by_slot = {
@@ -72,7 +83,7 @@ async def fetch_replicas(client: Client, target: ServiceTarget) -> tuple[Service
         and target.slot in (0, task.slot.slot)
         and not task.is_stopping
     }
-    return service, list(by_slot.values())
+    return list(by_slot.values())
 
 
 def is_start_due(service: Service, tasks: Sequence[Task]) -> bool:

@@ -5511,6 +5511,7 @@ class Task(_message.Message):
     URLS_FIELD_NUMBER: _builtins.int
     IS_QUEUED_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
+    IS_UP_TO_DATE_FIELD_NUMBER: _builtins.int
     state: Global___SlotState.ValueType
     """The slot's state."""
     task_id: _builtins.bytes
@@ -5547,6 +5548,8 @@ class Task(_message.Message):
     """The slot has no task and waits for a dependency, a volume operation or its turn, so no node has
     refused it. Absent: it has a task.
     """
+    is_up_to_date: _builtins.bool
+    """`runs_revision` is the service's newest revision, so no update is due. False: also unknown."""
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
         """The slot."""
@@ -5604,10 +5607,11 @@ class Task(_message.Message):
         urls: _abc.Iterable[_builtins.str] | None = ...,
         is_queued: _builtins.bool | None = ...,
         commit: _spec_pb2.GitCommit | None = ...,
+        is_up_to_date: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued", "_traffic_percent", b"_traffic_percent", "commit", b"commit", "epoch", b"epoch", "is_queued", b"is_queued", "job_result", b"job_result", "observed", b"observed", "slot", b"slot", "traffic_percent", b"traffic_percent", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued", "_traffic_percent", b"_traffic_percent", "commit", b"commit", "epoch", b"epoch", "image", b"image", "is_crash_looping", b"is_crash_looping", "is_queued", b"is_queued", "is_replaced", b"is_replaced", "is_stopping", b"is_stopping", "is_unheard", b"is_unheard", "job_result", b"job_result", "node_id", b"node_id", "node_name", b"node_name", "observed", b"observed", "ports", b"ports", "reason", b"reason", "runs_revision", b"runs_revision", "service_revision", b"service_revision", "slot", b"slot", "state", b"state", "task_id", b"task_id", "traffic_percent", b"traffic_percent", "urls", b"urls", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued", "_traffic_percent", b"_traffic_percent", "commit", b"commit", "epoch", b"epoch", "image", b"image", "is_crash_looping", b"is_crash_looping", "is_queued", b"is_queued", "is_replaced", b"is_replaced", "is_stopping", b"is_stopping", "is_unheard", b"is_unheard", "is_up_to_date", b"is_up_to_date", "job_result", b"job_result", "node_id", b"node_id", "node_name", b"node_name", "observed", b"observed", "ports", b"ports", "reason", b"reason", "runs_revision", b"runs_revision", "service_revision", b"service_revision", "slot", b"slot", "state", b"state", "task_id", b"task_id", "traffic_percent", b"traffic_percent", "urls", b"urls", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__is_queued: _TypeAlias = _typing.Literal["is_queued"]  # noqa: Y015
     _WhichOneofArgType__is_queued: _TypeAlias = _typing.Literal["_is_queued", b"_is_queued"]  # noqa: Y015

@@ -174,6 +174,7 @@ class ClusterState:
             is_crash_looping=self._is_crash_looping(held, report, state),
             urls=_list_urls(newest) if newest else (),
             commit=running.source_commit if running else None,
+            is_up_to_date=bool(running and newest and running.revision == newest.revision),
         )
 
     def _is_crash_looping(

@@ -37,6 +37,26 @@ async def test_after_its_timeout_wait_for_containers_returns_running_replicas_fi
         ]
 
 
+async def test_only_a_replica_that_is_up_to_date_is_chosen_without_reading_its_service(monkeypatch):
+    """An update that the leader has not begun yet is still noticed."""
+    monkeypatch.setattr(started, "START_TIMEOUT_S", 0.0)
+    err = io.StringIO()
+    context, expected = Context(CliSettings(), err, err), [TaskTarget(a_task(1).task_id, "shop")]
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(a_service("web", replicas=1)))
+        await made.assign({1: [a_task(1)]})
+        made.report(running(a_task(1)))
+        made.lead()
+        with monkeypatch.context() as patch:
+            patch.delattr(started, "fetch_replicas")
+            assert await started.wait_for_containers(client, context, WEB) == expected
+        await client.apply_project(project_of(a_service("web", replicas=1)), force_replace=True)
+        made.lead()
+        assert await started.wait_for_containers(client, context, WEB) == expected
+    assert "shop/web is not updated yet" in err.getvalue()
+
+
 async def test_a_pending_start_is_awaited_but_a_failed_update_is_not():
     """A start, an update or a restart is; a blocked service or a failed update is not."""
     async with cluster() as made, made.client() as client:
