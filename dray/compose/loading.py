@@ -8,15 +8,8 @@ from typing import Final
 
 from dray.compose.canonical.config import ReadResult, read_project
 from dray.compose.project import ConversionResult, to_project
-from dray.compose.types import (
-    FileSystem,
-    Loaded,
-    LoadRequest,
-    Position,
-    Problem,
-    Rejected,
-    SecretResolver,
-)
+from dray.compose.results import Loaded, Rejected
+from dray.compose.types import FileSystem, LoadRequest, Position, Problem, SecretResolver
 from dray.compose.variables import select_compose_variables
 
 _NO_POSITION: Final = Position("", 0, 0)

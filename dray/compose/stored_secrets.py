@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from dray.compose.types import Loaded, Problem, format_key_path
+from dray.compose.results import Loaded
+from dray.compose.types import Problem, format_key_path
 from dray.model import ServiceSpec
 
 

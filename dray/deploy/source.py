@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import hashlib
 import os.path
 from collections.abc import Set
 from dataclasses import replace
 from pathlib import PurePosixPath
 from typing import Final
+lazy import hashlib
 
 from dray.compose import FileSystem, LoadRequest
 from dray.convert.wire import SOURCE_BYTES_MAX

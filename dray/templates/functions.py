@@ -5,11 +5,11 @@ Strings hold bytes that are not valid UTF-8 as `surrogateescape` characters.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
-from urllib.parse import quote_plus
+lazy import difflib
+lazy from urllib.parse import quote_plus
 
 from dray.templates.errors import TemplateError
 

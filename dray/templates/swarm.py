@@ -15,17 +15,17 @@ or from programs that do not set it, `{{` is ordinary text.
 from __future__ import annotations
 
 import enum
-import hashlib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+lazy import hashlib
 
 from dray.model import ContainerSpec, EnvVar, Mount, StringMap, VolumeSpec, string_map
 from dray.names import ID_BYTES, id_text
 from dray.templates.errors import TemplateError
-from dray.templates.functions import BUILTIN_FUNCTIONS, StructValue, Value
+lazy from dray.templates.functions import BUILTIN_FUNCTIONS, StructValue, Value
 
 if TYPE_CHECKING:
     from dray.templates.syntax import Template

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator
 from itertools import chain, pairwise
 from typing import Final, NamedTuple, TypeAlias
-from urllib.parse import urlsplit
+lazy from urllib.parse import urlsplit
 
 from dray.addresses import static_address_problem
 from dray.cluster.port_ranges import expand_ports

@@ -6,7 +6,7 @@ import re
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
-from urllib.parse import unquote
+lazy from urllib.parse import unquote
 
 from dray.compose.checks.closed_routes import find_restriction_problem
 from dray.compose.schema.xdray_keys import LIST_LENGTH_MAX, RESOURCE_SECTIONS, X_DRAY_KEY

@@ -29,6 +29,7 @@ from dray.compose.project.rewrites.placeholders import (
 )
 from dray.compose.project.rewrites.pre_start import with_pre_start_jobs
 from dray.compose.project.service import convert_service, find_awaited_jobs
+from dray.compose.results import Build
 from dray.compose.schema.support import (
     ENCRYPTED_OPTION,
     UnappliedKey,
@@ -38,7 +39,7 @@ from dray.compose.schema.support import (
 )
 from dray.compose.schema.value_types import SupportStatus
 from dray.compose.schema.xdray_keys import X_DRAY_KEY
-from dray.compose.types import Build, KeyPath, Position, Problem
+from dray.compose.types import KeyPath, Position, Problem
 from dray.errors import DrayError
 from dray.images import full_name
 from dray.model import MountKind, ProjectSpec, RestartAction, ServiceSpec, UpdateOrder

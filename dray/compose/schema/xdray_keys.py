@@ -6,11 +6,11 @@ have `x-dray: {version: 1}` at its top, and a key's meaning never changes within
 
 from __future__ import annotations
 
-import difflib
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
+lazy import difflib
 
 X_DRAY_KEY: Final = "x-dray"
 X_DRAY_VERSION: Final = 1  # of the vocabulary
