@@ -29,9 +29,9 @@ from dray.model import (
     StringMap,
 )
 from dray.names import ClusterId, TaskId
-from dray.node.runtime.core.usage import ContainerUsage
 from dray.node.runtime.failures import EngineFailures
 from dray.node.runtime.setups import ContainerSetup
+from dray.node.runtime.usage import ContainerUsage
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
 HELPER_VOLUME_PATH: Final = "/volume"

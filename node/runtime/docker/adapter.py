@@ -36,7 +36,6 @@ from dray.errors import (
 )
 from dray.model import Health, Healthcheck, ImageOptions, StringMap
 from dray.names import ClusterId, TaskId
-from dray.node.runtime.core.usage import ContainerUsage
 from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
 from dray.node.runtime.docker.client import (
     CONCURRENT_CALLS_MAX,
@@ -128,6 +127,7 @@ from dray.node.runtime.interface import (
 from dray.node.runtime.listener import EventListener
 from dray.node.runtime.processes import DEFAULT_PIDS_MIN, watch_process_exit
 from dray.node.runtime.setups import ContainerSetup
+from dray.node.runtime.usage import ContainerUsage
 from dray.utils.backoff import Backoff
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 

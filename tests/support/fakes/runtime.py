@@ -29,7 +29,6 @@ from dray.model import (
 )
 from dray.names import ClusterId, TaskId
 from dray.node.runtime.core.exits import SIGNAL_EXIT_CODE_BASE, signal_number
-from dray.node.runtime.core.usage import ContainerUsage
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
@@ -63,6 +62,7 @@ from dray.node.runtime.interface import (
 )
 from dray.node.runtime.listener import EventListener
 from dray.node.runtime.setups import ContainerSetup
+from dray.node.runtime.usage import ContainerUsage
 from dray.views import ImageInfo, ImageLookup, StorageAnswer, StoredImage, StoredVolume
 from tests.support.fakes.engine import (
     Call,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import io
 from pathlib import Path
 
@@ -9,9 +10,15 @@ import pytest
 
 from dray.cli.base.context import Context
 from dray.cli.base.settings import CliSettings
-from dray.cli.base.targets import project_from_flags, resolve_project
+from dray.cli.base.targets import (
+    load_declared_services,
+    parse_replica,
+    project_from_flags,
+    resolve_project,
+)
 from dray.cli.parser.aliases import expand_aliases
 from dray.cli.parser.builder import build_parser
+from dray.errors import UsageError
 
 BY_PROJECT = {
     "down": (),
@@ -65,3 +72,28 @@ def test_ps_selects_a_project_only_with_dash_p_not_from_a_compose_file_in_the_cw
     for arguments, project in (([], ""), (["--profile", "x"], ""), (["-p", "other"], "other")):
         given, _ = build_parser().parse_known_args(["ps", *arguments])
         assert project_from_flags(given, _context()) == project
+
+
+def test_a_replica_is_named_without_loading_the_services_unless_the_name_is_in_doubt(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A misspelled variable still gets its warning, and a malformed file its error."""
+    monkeypatch.chdir(folder)
+
+    def parse(*flags: str) -> tuple[argparse.Namespace, Context, str]:
+        args, _ = build_parser().parse_known_args(["exec", *flags, "web", "ls"])
+        context = _context()
+        return args, context, parse_replica("web", args, context).project
+
+    args, context, project = parse("--env-file", "prod.env")
+    assert (project, "canonical" in args) == ("shop", False)
+    assert list(load_declared_services(args, context)) == ["web"]
+    with pytest.raises(UsageError, match="has errors"):
+        parse("-f", "compose.yaml", "-f", "missing.yaml")
+    (folder / ".env").write_text("COMPOSE_PROJECTNAME=shop\n")
+    _, context, project = parse()
+    assert (project, "COMPOSE_PROJECTNAME" in context.err.getvalue()) == ("dev", True)
+    (folder / ".env").unlink()
+    (folder / "compose.yaml").write_text("services: [")
+    with pytest.raises(UsageError, match="has errors"):
+        parse()

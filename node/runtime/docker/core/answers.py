@@ -11,7 +11,6 @@ from dray.cluster.compose_names import LABEL_CHOSEN_NAME
 from dray.cluster.node_attributes import architecture_of
 from dray.model import Health, Healthcheck, HealthcheckKind, ResourceLimits, StringMap, string_map
 from dray.node.runtime.core.exits import describe_check_failure
-from dray.node.runtime.core.usage import ContainerUsage
 from dray.node.runtime.docker.core.create_request import LABEL_TASK_VOLUMES, identity_from_labels
 from dray.node.runtime.interface import (
     Container,
@@ -22,6 +21,7 @@ from dray.node.runtime.interface import (
     RuntimeEventKind,
     Volume,
 )
+from dray.node.runtime.usage import ContainerUsage
 
 EngineJson: TypeAlias = Mapping[str, Any]
 """A JSON object as the engine sent it."""
