@@ -331,7 +331,6 @@ class Operator:
         release = self._variables[f"{service.upper()}_RELEASE"]
         label = ("--container-label-add", f"shop.release={release}")
         arguments = ("service", "update", "--with-registry-auth", *label, *flags, f"shop_{service}")
-        # After a `revert`, the stored number of replicas is not that of the file.
         claims = {"service": service, "replicas": REPLICAS[service], "release": release}
         with self._reserve(action.rng.sample(self._cluster.hosts, len(self._cluster.hosts))) as on:
             start = time.time()

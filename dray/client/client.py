@@ -768,7 +768,7 @@ class Client(
         """Return a project to a release, or to the last good one; secrets and replicas stay."""
         if to_release:  # a scheduler without releases fails here; it would ignore the number
             await self.list_releases(project)
-        request = cluster_pb2.RevertProjectRequest(project=project, to_release=to_release)
+        request = cluster_pb2.RevertProjectRequest(project=project, to_release=to_release or 0)
         return await self._call_write(request, write, views.RevertProjectResponse)
 
     async def promote_service(

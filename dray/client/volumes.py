@@ -318,7 +318,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
             write=self._encode_write_options(write),
             project=project,
             snapshot_id=snapshot_id,
-            to_release=to_release,
+            to_release=to_release or 0,
         )
         return self._follow_operation(request, views.RevertProjectDataResponse)
 

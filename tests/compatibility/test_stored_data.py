@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from base64 import b64decode
 from pathlib import Path
 from typing import Final
 
@@ -11,7 +12,14 @@ import pytest
 from dray.node.features.identity.clones import HostRecord, read_host_record
 from dray.node.gossip.core.interface import GossipAddress
 from dray.node.gossip.io.service import read_addresses
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.commands.core.projects import revert_service
+from dray.scheduler.commands.core.releases import revert_project
+from dray.scheduler.store.core.releases import get_release_number, list_releases
+from dray.scheduler.store.core.tables import StoreTables, decode_change
+from dray.scheduler.store.interface import Change, Item
 from tests.compatibility import stored_data_reader
+from tests.support.builders import an_id
 
 RELEASES: Final = sorted(file.parent for file in Path(__file__).parent.glob("format_*/stored.json"))
 
@@ -25,6 +33,24 @@ def test_data_of_earlier_releases_reads_unchanged(release: Path) -> None:
     )
     assert len(then) > 30
     assert list(stored_data_reader.changed(then, now, "")) == []
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+def test_the_projects_of_earlier_releases_have_releases(release: Path) -> None:
+    """The ledger was reverted, which is not repeated. The blog's last apply has left an undo."""
+    tables = StoreTables()
+    for key, value in json.loads((release / "stored.json").read_text())["store"]:
+        item = Item(b64decode(key).decode(), b64decode(value), 1, 1)
+        tables.apply(filter(None, [decode_change(Change(item.key, item))]))
+    snapshot, call = tables.snapshot(1), WriteContext(an_id(9), 2e9)
+    for name in snapshot.projects:
+        assert get_release_number(snapshot, name) == len(list_releases(snapshot, name)) > 0
+    if "ledger" in snapshot.projects:
+        assert not revert_service(snapshot, "ledger", "db", None, call).operations
+        after = revert_service(snapshot, "ledger", "db", 2, call).snapshot_after
+        assert [one.number for one in list_releases(after, "ledger")] == [2, 1]
+    if "blog" in snapshot.projects:  # only a secret has changed
+        assert revert_project(snapshot, "blog", call).reply.is_unchanged
 
 
 def test_a_removed_or_changed_field_is_detected() -> None:

@@ -148,7 +148,7 @@ def _build_apply(
         (*contents, *restored),
         is_partial=True,
         removed_paths=frozenset(f"services.{name}" for name in running.keys() - revisions.keys()),
-        reverted_from={name: older.revision for name, older in revisions.items()},
+        reverted_from={entry.service: entry.service_revision for entry in target.services},
         # An empty source says "unknown": that of the reverted release must not stay.
         source=target.source or (ProjectSource() if record.source else None),
         restored_release=target,

@@ -74,7 +74,7 @@ from dray.scheduler.features.projects.core.teardown import tear_down_project
 from dray.scheduler.features.risks.feature import RiskHandlers
 from dray.scheduler.features.volumes.core.backups.status import list_missing_target_warnings
 from dray.scheduler.features.volumes.core.releases import (
-    get_undo_snapshot_id,
+    get_last_snapshot_id,
     has_replicated_volumes,
 )
 from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
@@ -272,7 +272,7 @@ class ProjectWriteHandlers(Handlers):
             after = (await asyncio.to_thread(probe, state.snapshot, call)).snapshot_after
         except DrayError:  # the commit reports it
             return none
-        if get_undo_snapshot_id(after, project) != "probe":
+        if get_last_snapshot_id(after, project) != "probe":
             return none
         return await self._app.get(SnapshotHandlers).request_snapshot(
             cluster_pb2.SnapshotProjectRequest(header=request.header, project=project)

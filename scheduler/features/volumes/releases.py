@@ -74,7 +74,9 @@ async def _prune(term: Term, group: VolumeGroup, report: ReplicaReport) -> None:
         view = term.view()
         term.refresh(view, group)  # it fails if a revert has begun, which needs its snapshot
         needed_id = releases.get_undo_snapshot_id(view.snapshot, group.key.project)
-        if ids := releases.list_obsolete(find_in_report(report, volume.pin.volume), needed_id):
+        last_id = releases.get_last_snapshot_id(view.snapshot, group.key.project)
+        stored = find_in_report(report, volume.pin.volume)
+        if ids := releases.list_obsolete(stored, needed_id, last_id):
             command = ReplicaCommand(ReplicaAction.PRUNE, (volume.for_node,), remove_ids=ids)
             await term.execute(group.node_id, command)
 

@@ -26,7 +26,11 @@ from dray.scheduler.features.volumes.core.file_order import (
     may_send_files,
 )
 from dray.scheduler.features.volumes.core.health import GroupHealth, HolderHealth
-from dray.scheduler.features.volumes.core.releases import get_undo_snapshot_id, list_obsolete
+from dray.scheduler.features.volumes.core.releases import (
+    get_last_snapshot_id,
+    get_undo_snapshot_id,
+    list_obsolete,
+)
 from dray.scheduler.features.volumes.core.snapshots import (
     find_in_report,
     find_replica,
@@ -255,7 +259,8 @@ class _Round:
         if pin is None or pin.is_reverting:  # the project no longer names that revert's snapshot
             return ()
         needed_id = get_undo_snapshot_id(snapshot, pin.project)
-        return list_obsolete(find_in_report(report, pin.volume), needed_id)
+        last_id = get_last_snapshot_id(snapshot, pin.project)
+        return list_obsolete(find_in_report(report, pin.volume), needed_id, last_id)
 
     async def _send_files(self, state: HolderHealth, replica_id: str) -> None:
         """Wait until the holder has all files that the group's snapshot may refer to.

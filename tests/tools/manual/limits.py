@@ -45,6 +45,7 @@ from dray.scheduler.planning.round.set_peers import SPREAD_MEMBERS_MAX
 from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.state.core.ingress import routes
 from dray.scheduler.store.core.keys import _REMOVED_NODE_SLOTS
+from dray.scheduler.store.core.releases import RELEASES_MAX
 from tests.tools.manual.markdown import table
 
 
@@ -214,10 +215,11 @@ def render_retention() -> str:
             f"[{read_default('image_cleanup_percent')} % of the "
             "disk](../guides/images.md#old-builds-and-disk-space)"
         ),
+        "releases": f"{RELEASES_MAX} per project, and the one that `dray revert` returns to",
         "revisions": (
             f"{cluster.revisions_max} per service, with their configs and mounted files. If those "
             f"of a project exceed {format_size(KEPT_FILES_BYTES_MAX)}, the oldest revisions go "
-            "first, but never the last two or one that is in use"
+            "first, but never the last two, or one that is in use or in a kept release"
         ),
         "runs": f"{RUN_HISTORY_MAX} per job",
         "events": f"{cluster.events_max:,}",

@@ -21,6 +21,7 @@ DIFFERENCES: Final[dict[str, Difference]] = {
     "rename status": Difference("400 for a rename (Swarm: 501)", ("- 501", "+ 400")),
     "parameter status": Difference("400 for an invalid `rollback` (500)", ("- 500", "+ 400")),
     "conflict status": Difference('409 for "update out of sequence" (500)', ("- 500", "+ 409")),
+    "rollback of scaling": Difference("keeps the number of replicas", ("- 2", "+ 0")),
     "mode change": Difference("can change a service's mode", ("- 501", "+ 200")),
     "placeholder": Difference(
         "an environment value that is not a valid template", ("- exit 1", "+ exit 0")

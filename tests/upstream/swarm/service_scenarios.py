@@ -138,7 +138,8 @@ def manual_rollback(shell: Shell) -> None:
     shell.run("$UPDATE --env-add V=3 $N")
     shell.until(UPDATE_STATE, '"completed"')
     shell.run(f"$UPDATE --rollback $N; {ENV}")
-    shell.run("docker service scale -d $N=0; docker service rollback -d $N; field .Spec.Mode")
+    shell.run("docker service scale -d $N=0; docker service rollback -d $N")
+    shell.run("field .Spec.Mode.Replicated.Replicas", differs="rollback of scaling")
 
 
 def automatic_rollback(shell: Shell) -> None:

@@ -68,7 +68,13 @@ def get_undo_snapshot_id(snapshot: Snapshot, project: str) -> str:
     return target.snapshot_id if target and not releases[0].reverted_from else ""
 
 
-def list_obsolete(stored: PoolVolume, needed_id: str) -> tuple[str, ...]:
+def get_last_snapshot_id(snapshot: Snapshot, project: str) -> str:
+    """Return the snapshot from before the newest release, even if the one before it has failed."""
+    releases = list_releases(snapshot, project)
+    return releases[1].snapshot_id if len(releases) > 1 else ""
+
+
+def list_obsolete(stored: PoolVolume, needed_id: str, last_id: str = "") -> tuple[str, ...]:
     """Return the release snapshots that no revert can use, and those of interrupted forks."""
     forks = [item for item in stored.snapshots if item.snapshot_id.startswith(FORK_PREFIX)]
     releases = [
@@ -83,22 +89,23 @@ def list_obsolete(stored: PoolVolume, needed_id: str) -> tuple[str, ...]:
         *(item for item in releases[-RELEASES_KEPT:] if item.age_s > UNAPPLIED_RELEASE_AGE_S),
         *(item for item in forks if item.age_s > ABANDONED_FORK_AGE_S),
     )
-    obsolete = (item.snapshot_id for item in old if item.snapshot_id != needed_id)
+    obsolete = (item.snapshot_id for item in old if item.snapshot_id not in (needed_id, last_id))
     return tuple(dict.fromkeys(obsolete))
 
 
 def find_release_snapshot(
-    view: ReplicationView, project: str, reports: Mapping[NodeId, ReplicaReport]
+    view: ReplicationView, project: str, number: int, reports: Mapping[NodeId, ReplicaReport]
 ) -> PoolSnapshot:
-    """Return the snapshot that a revert uses; `reports` are those of the volumes' nodes.
+    """Return the snapshot from the end of a release; `reports` are those of the volumes' nodes.
 
     Raises:
         FailedPrecondition: A replicated volume of the project lacks it.
     """
     groups = list_project_groups(list_groups(view.snapshot), project)
-    snapshot_id, hint = get_undo_snapshot_id(view.snapshot, project), _PLAIN_REVERT_HINT
-    if not groups or not snapshot_id:
-        cause = "snapshot from before its last `dray up`" if groups else "replicated volume"
+    releases, hint = list_releases(view.snapshot, project), _PLAIN_REVERT_HINT
+    snapshot_id = next(release.snapshot_id for release in releases if release.number == number)
+    if not groups or not snapshot_id or releases[0].reverted_from:
+        cause = f"snapshot from the end of release {number}" if groups else "replicated volume"
         raise FailedPrecondition(f"project {project} has no {cause}", hint=hint.format(project))
     ages_s = []
     for volume in (volume for group in groups for volume in group.replicated):
@@ -108,9 +115,9 @@ def find_release_snapshot(
         matches = [item for item in stored.snapshots if (item.snapshot_id, item.lineage) == wanted]
         if not matches:
             raise FailedPrecondition(
-                f"{volume.display_name} on {view.name_of(node_id)} has no snapshot from before the "
-                "last `dray up`: it has moved, failed over or been restored since, its pool "
-                "was full, or it was not replicated then",
+                f"{volume.display_name} on {view.name_of(node_id)} has no snapshot from the end of "
+                f"release {number}: it has moved, failed over or been restored since, its pool "
+                "was full, it was not replicated then, or later deployments have replaced it",
                 hint=hint.format(project),
             )
         ages_s.append(matches[0].age_s)
@@ -145,14 +152,11 @@ def draft_data_revert(
     """
     snapshot = view.snapshot
     draft = revert_project(snapshot, project, call, to_release)
-    chosen = find_release_snapshot(view, project, reports)
     number = draft.reply.to_release
-    target = next(one for one in list_releases(snapshot, project) if one.number == number)
-    if draft.reply.is_unchanged or target.snapshot_id != chosen.snapshot_id:
+    chosen = find_release_snapshot(view, project, number, reports)
+    if draft.reply.is_unchanged:
         raise FailedPrecondition(
-            f"project {project} has the content of release {number} already"
-            if draft.reply.is_unchanged
-            else f"project {project} has no snapshot from the end of release {number}",
+            f"project {project} has the content of release {number} already",
             hint=_PLAIN_REVERT_HINT.format(project),
         )
     groups = list_project_groups(list_groups(snapshot), project)

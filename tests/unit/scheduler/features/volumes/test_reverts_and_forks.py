@@ -8,7 +8,7 @@ import pytest
 
 from dray.cluster.replication import PoolSnapshot, PoolVolume, ReplicaReport, WriteLease
 from dray.errors import FailedPrecondition, InvalidRequest
-from dray.model import NodeCondition, ServiceKey, SlotKey, VolumeSpec
+from dray.model import NodeCondition, RevisionOutcome, ServiceKey, SlotKey, VolumeSpec
 from dray.scheduler.commands.core import projects
 from dray.scheduler.features.volumes.core import forks, releases
 from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
@@ -106,6 +106,20 @@ def test_only_an_apply_that_changes_a_service_replaces_the_snapshot(shop):
     assert releases.get_undo_snapshot_id(deploy(shop, 3, "release-3"), "shop") == "release-3"
     with pytest.raises(FailedPrecondition, match="no snapshot"):
         revert(deploy(shop, 3))
+
+
+def test_the_data_of_a_failed_release_can_be_named(shop):
+    """It may have served for weeks beside one broken service. The last good one is the default."""
+    request = projects.ApplyRequest(load_project(FILE % 3))
+    failed = replace(LATER, observed_outcome=lambda _: RevisionOutcome.FAILED)
+    call = replace(failed, data_snapshot_id="release-3", now_unix_s=9_000.0)
+    after = projects.apply_project(shop, request, call).snapshot_after
+    assert revert(after).reply.snapshot_id == "release-2"
+    reports = {node_id(1): report("release-3")}
+    assert releases.draft_data_revert(view_of(after), "shop", reports, LATER, 2).reply.volumes
+    old = PoolVolume(snapshots=tuple(PoolSnapshot(f"release-{n}", age_s=3_600.0) for n in "123"))
+    ids = releases.get_undo_snapshot_id(after, "shop"), releases.get_last_snapshot_id(after, "shop")
+    assert releases.list_obsolete(old, *ids) == ("release-1",)
 
 
 def test_pruning_keeps_three_releases_and_the_one_that_a_revert_needs():
