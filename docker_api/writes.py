@@ -119,9 +119,9 @@ class WriteHandlers:
                 )
                 wanted = await self._add_subnet_warnings(client, wanted, names)
                 wanted = restart_unhealthy_at_once(wanted)
-                if await self._try_apply_service(client, stored, wanted, auth):
+                if applied := await self._try_apply_service(client, stored, wanted, auth):
                     api_id = swarm_service_id(project_key.project, project_key.key)
-                    return json_reply({"ID": api_id, "Warnings": wanted.warnings or None}, 201)
+                    return json_reply({"ID": api_id, "Warnings": applied.warnings or None}, 201)
         raise RevisionConflict(_OUT_OF_SEQUENCE_MESSAGE)
 
     async def update_service(self, target: Route, body: bytes, auth: str) -> HandlerResult:
@@ -192,10 +192,7 @@ class WriteHandlers:
             await client.scale_services(project, {name: wanted.service.mode.replicas})
             return ServiceRequest(wanted.project)
         wanted = await self._add_subnet_warnings(client, wanted, names)
-        is_applied = await self._try_apply_service(
-            client, stored, wanted, auth, is_forced=is_forced
-        )
-        return wanted if is_applied else None
+        return await self._try_apply_service(client, stored, wanted, auth, is_forced=is_forced)
 
     async def _try_apply_service(
         self,
@@ -205,11 +202,11 @@ class WriteHandlers:
         auth: str,
         *,
         is_forced: bool = False,
-    ) -> bool:
-        """Apply a service; return False if its project was changed concurrently."""
+    ) -> ServiceRequest | None:
+        """Apply a service, and add the cluster's warnings; None after a concurrent change."""
         image = wanted.service.task.container.image.reference
         try:
-            await client.apply_project(
+            response = await client.apply_project(
                 wanted.project,
                 Write(if_revision=stored.project.revision if stored else 0),
                 registry_credentials=parse_registry_auth_header(auth, image),
@@ -217,8 +214,8 @@ class WriteHandlers:
                 is_partial=True,
             )
         except RevisionConflict:
-            return False
-        return True
+            return None
+        return replace(wanted, warnings=(*wanted.warnings, *response.header.warnings))
 
     async def remove_service(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a service; removing a stack's last one removes the stack, but not its data."""

@@ -92,5 +92,5 @@ async def _call_any_scheduler(
     await client.get_cluster_info()  # it refuses a release that is too old to be upgraded directly
     raise Unimplemented(
         "the cluster runs an earlier release of dray, to which this one cannot deploy",
-        hint="run `dray upgrade`, or deploy with the cluster's release",
+        hint="run `dray cluster upgrade`, or deploy with the cluster's release",
     )

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import posixpath
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Set
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -358,10 +358,7 @@ class CheckoutDirectories:
         return make_directory_key(path, self._files.project_directory)
 
     def _is_known(self, volume: VolumeSpec) -> bool:
-        deployed = self._cluster.deployed_project
-        services = deployed.services if deployed else ()
-        is_deployed = any(m.source == volume.key for s in services for m in s.task.container.mounts)
-        return is_deployed or volume.name in self._cluster.stored_volumes
+        return _is_known(self._cluster, volume)
 
     def _describe_outdated(self) -> None:
         for key, location in self._locations.items():
@@ -396,21 +393,36 @@ class CheckoutDirectories:
                 )
 
     def _describe_new(self) -> None:
-        new = sorted(
-            p.key for p in self._selected or () if not self._is_known(self._volumes[p.key])
-        )
-        for path in (path for path in self._selected or () if path.key in new):
-            is_missing = self._files.read_source(path.path).kind is MountSourceKind.MISSING
-            mounts = (Mount(MountKind.BIND, path.path, target) for _, target in path.mounts)
-            if is_missing and any(map(has_config_file_name, mounts)):
-                self.notices.append(Notice(NoticeKind.MISSING_FILE, path.key))
-        for claim in self._list_adoptions():
-            if claim.volume.key in new:
-                new.remove(claim.volume.key)
+        claims = self._list_adoptions()
+        for claim in claims:
             label = f"{self._project}/{claim.volume.key}"
             verb = "starts as" if claim.volume.local and claim.volume.local.is_file else "is"
             self._output.warn(f"note: volume {label} {verb} {claim.path} on {claim.nodes[0]}")
-        self.notices += [Notice(NoticeKind.DIRECTORY_VOLUME, key) for key in new]
+        plan = replace(self._plan, paths=tuple(self._selected or ()))
+        adopted = {claim.volume.key for claim in claims}
+        self.notices += describe_new_volumes(plan, self._files, self._cluster, adopted)
+
+
+def describe_new_volumes(
+    plan: DirectoryPlan, files: LocalMountSources, cluster: ClusterFacts, adopted: Set[str]
+) -> list[Notice]:
+    """Return the notices about paths that become volumes; those `adopted` stay where they are."""
+    volumes = {volume.key: volume for volume in plan.project.volumes}
+    new = [path for path in plan.paths if path.key and not _is_known(cluster, volumes[path.key])]
+    notices = []
+    for path in new:
+        is_missing = files.read_source(path.path).kind is MountSourceKind.MISSING
+        mounts = (Mount(MountKind.BIND, path.path, target) for _, target in path.mounts)
+        if is_missing and any(map(has_config_file_name, mounts)):
+            notices.append(Notice(NoticeKind.MISSING_FILE, path.key))
+    keys = sorted({path.key for path in new} - adopted)
+    return [*notices, *(Notice(NoticeKind.DIRECTORY_VOLUME, key) for key in keys)]
+
+
+def _is_known(cluster: ClusterFacts, volume: VolumeSpec) -> bool:
+    services = cluster.deployed_project.services if cluster.deployed_project else ()
+    is_deployed = any(m.source == volume.key for s in services for m in s.task.container.mounts)
+    return is_deployed or volume.name in cluster.stored_volumes
 
 
 def _runs_anywhere(service: ServiceSpec) -> bool:

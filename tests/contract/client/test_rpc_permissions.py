@@ -62,7 +62,7 @@ TABLE = {
         f"{WRITERS} admin-task deployer-task"
     ),
     "ApplyCompose RestartServices RevertProject PromoteService RunService StopRun PauseSync "
-    "TearDownProject SetSecret "
+    "TearDownProject SetSecret Deploy "
     "RunSync RemoveSync Exec ForwardPort CopyToTask CopyFromTask LoadImage FetchImage "
     "InspectImages MoveVolume RecoverVolume CopyVolume ListBackups BackUpVolume RestoreVolume "
     "VerifyBackup": WRITERS,

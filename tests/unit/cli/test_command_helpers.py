@@ -32,8 +32,7 @@ from dray.cli.views.top_state import TopState
 from dray.cli.workflows.storage.file_copy import TarStream, unpack_archive
 from dray.compose import Loaded, LoadRequest, load
 from dray.deploy.deployment import (
-    _warn_about_orphans,
-    add_source_position,
+    _format_position,
     apply_scale_overrides,
     select_services,
 )
@@ -46,7 +45,6 @@ from dray.model import (
     ProjectSpec,
     ServiceMode,
     ServiceModeKind,
-    ServiceRevision,
 )
 from dray.units import format_size
 from dray.views import (
@@ -415,22 +413,6 @@ def test_explain_prints_a_pending_slots_reason_and_suggestion_only_once() -> Non
     ]
 
 
-def test_orphaned_services_are_reported_but_unselected_ones_are_not() -> None:
-    """`up web` says nothing of the file's other services: they were not asked for."""
-    err = io.StringIO()
-    context = Context(CliSettings.load({}, {}), io.StringIO(), err)
-    changes = [
-        ServiceChange("db", ChangeKind.KEPT, ServiceRevision(1)),
-        ServiceChange("old", ChangeKind.KEPT, ServiceRevision(1)),
-        ServiceChange("web", ChangeKind.CREATED, ServiceRevision(1)),
-    ]
-    left = _warn_about_orphans(context, "shop", changes, {"old"})
-    assert [each.service for each in left] == ["old", "web"]
-    assert "does not have: old; they keep running" in err.getvalue()
-    assert _warn_about_orphans(context, "shop", changes[:1], {"old"}) == []
-    assert err.getvalue().count("warning") == 1
-
-
 @pytest.mark.parametrize(
     ("field", "line"),
     [
@@ -454,7 +436,7 @@ def test_a_cluster_refusal_is_reported_with_its_file_position(
     loaded = load(LoadRequest((str(file),)), DiskFiles())
     assert isinstance(loaded, Loaded)
     error = AlreadyExists("it is taken", hint="take another", context={"field": field})
-    add_source_position(error, loaded)
+    error.message = _format_position(loaded, field) + error.message
     place = f"{file}:{line}:" if line else "it is taken"
     assert str(error).startswith(place)
     assert str(error).endswith("it is taken (take another)")

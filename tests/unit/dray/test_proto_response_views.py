@@ -38,7 +38,7 @@ def test_every_cluster_rpc_response_has_a_view_class() -> None:
         "ForwardPortResponse",
     }
     # Parts of a reply that has a class.
-    parts |= {"ApplyLargeProjectResponse", "GetLargeProjectResponse"}
+    parts |= {"ApplyLargeProjectResponse", "DeployResponse", "GetLargeProjectResponse"}
     assert replies - parts <= set(VALUES)
 
 

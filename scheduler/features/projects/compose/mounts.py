@@ -13,7 +13,7 @@ from typing import Final
 
 from dray.cluster.directories import PLACEHOLDER_FILE_NAMES, make_directory_key
 from dray.cluster.litter import is_litter
-from dray.cluster.notices import Notice
+from dray.cluster.notices import Notice, NoticeKind
 from dray.compose import Loaded, Problem
 from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath, plan_directories
 from dray.compose.mounts.generated_files import mount_generated_files
@@ -35,6 +35,7 @@ from dray.compose.mounts.mount_plan import (
 )
 from dray.compose.mounts.places import record_places
 from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
+from dray.deploy.directories.checkout import describe_new_volumes
 from dray.deploy.directories.scan import LocalVersion, ScanOptions, read_version
 from dray.deploy.directories.versions import Shipment, attach_versions
 from dray.errors import FailedPrecondition, InvalidRequest
@@ -42,7 +43,7 @@ from dray.model import FileMount, ProjectSpec, ServiceSpec
 from dray.scheduler.features.projects.compose.bundle import ROOT, BundleFiles, ComposeBundle
 
 _ORIGIN: Final = "bundle"  # all bundles count as one checkout
-_DATA_PATHS_MAX: Final = 5  # named for one directory
+_COPY_KINDS: Final = (NoticeKind.COPIED, NoticeKind.COPIED_READ_ONLY)
 
 
 def resolve_bundle_mounts(
@@ -79,17 +80,17 @@ def resolve_bundle_mounts(
     for bind in binds:
         source = sources.read_source(bind.mount.source)
         if (bind.service.name, bind.mount.target) in plan.copied_mounts:
-            if not bind.mount.read_only:
-                text = f"{bind.path} is copied to the containers, read-only"
-                warnings.append(make_mount_problem(loaded.config, bind, text, ""))
-        elif bind.mount.source not in node_paths:
+            continue
+        if bind.mount.source not in node_paths:
             refusals.append(make_mount_problem(loaded.config, bind, *_explain(bind, source)))
         elif source.has_content:
             text = f"{bind.path} is not copied: the node's {node_paths[bind.mount.source]} stays"
             warnings.append(make_mount_problem(loaded.config, bind, f"{text} mounted", ""))
+    notices = [notice for notice in plan.notices if notice.kind in _COPY_KINDS]
+    notices += describe_new_volumes(directories, sources, cluster, frozenset())
     project = replace_mounts_with_copies(loaded.project, sources, plan.copied_mounts)
     project, shipments = _attach_bundle_versions(
-        dataclasses.replace(directories, project=project), files, directory, deployed, warnings
+        dataclasses.replace(directories, project=project), files, directory, deployed, notices
     )
     loaded = dataclasses.replace(
         loaded,
@@ -97,7 +98,7 @@ def resolve_bundle_mounts(
         refusals=tuple(refusals),
         warnings=tuple(warnings),
     )
-    return loaded, tuple(shipments), []
+    return loaded, tuple(shipments), notices
 
 
 def _attach_bundle_versions(
@@ -105,9 +106,9 @@ def _attach_bundle_versions(
     files: BundleFiles,
     directory: str,
     deployed: ProjectSpec,
-    warnings: list[Problem],
+    notices: list[Notice],
 ) -> tuple[ProjectSpec, list[Shipment]]:
-    """Return the project with the versions of its directories, and add to `warnings`."""
+    """Return the project with the versions of its directories, and add to `notices`."""
 
     def label(path: str) -> str:
         return make_directory_key(path, directory)
@@ -119,9 +120,7 @@ def _attach_bundle_versions(
             version = read_version(files, path, ScanOptions(directory, _ORIGIN))
         except FailedPrecondition as error:
             raise InvalidRequest(f"{label(path.path)} {error.message}", hint=error.hint) from None
-        for data in version.data_paths[:_DATA_PATHS_MAX]:
-            text = f"{label(data)} looks like data, and is not sent"
-            warnings.append(Problem(None, "", text, "`dray up --send-data` sends it"))
+        notices.extend(Notice(NoticeKind.DATA_NOT_SENT, label(data)) for data in version.data_paths)
         return version
 
     return attach_versions(plan, plan.project, deployed, None, read, label)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 from dray import views
@@ -54,11 +54,7 @@ class Advisor:
     def add_file_notices(self) -> None:
         """Add what the reader of the files has found."""
         deployed, cluster = self._list_deployed(), self.snapshot.cluster
-        for sent in self.submission.files.notices:
-            notice = parse_notice(sent)
-            if sent.services:
-                notice = replace(notice, is_deployed=deployed.issuperset(sent.services))
-            self.notices.add([notice])
+        self.notices.add(parse_notice(sent, deployed) for sent in self.submission.files.notices)
         self.notices.add(
             list_untrusting_settings(self.submission.docker_ranges, cluster.range_cidr)
         )

@@ -18,7 +18,6 @@ from dray.deploy.options import DeployOptions
 from dray.model import Mount, MountKind
 from dray.node.features.takeovers.host_files import read_host_file
 from dray.node.runtime.docker.core.compose import summarize_projects
-from dray.scheduler.features.projects.pipeline.core.notice_log import NoticeLog
 from dray.scheduler.features.takeovers.core.plan import plan_takeover
 from dray.views import (
     ComposeContainer,
@@ -144,7 +143,7 @@ async def test_a_file_that_cannot_be_linked_stays_writable_on_its_node(tmp_path,
         loaded, _ = await resolve_local_mounts(
             FakeCluster("/proc"),
             SimpleNamespace(warn=lambda _: None, err=io.StringIO(), is_color=False),
-            NoticeLog(lambda _: None),
+            [],
             await asyncio.to_thread(files.load, ("web",)),
             paths.project,
             here,

@@ -2,28 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
-from types import SimpleNamespace
-from unittest.mock import AsyncMock
-
 import pytest
 
 from dray.compose.mounts.local_mounts import LocalMountSources
 from dray.deploy.local_files import read_mount_source
-from dray.deploy.trusted_ranges import check_trusted_ranges
-from dray.model import ClusterRecord
+from dray.deploy.trusted_ranges import (
+    find_docker_ranges,
+    list_untrusting_settings,
+    read_mounted_files,
+)
 from tests.unit.cli.compose.local_projects import loaded, write
 
 
 def check(directory, *volumes, more="", cidr="10.192.0.0/11"):
-    """Return the subjects of the notices, and how often the cluster was asked."""
+    """Return the subjects of the notices, and how many settings are sent to the cluster."""
     found = loaded(directory, *volumes, more=more)
     files = LocalMountSources(str(directory), read_mount_source, found.local_sources)
-    info = SimpleNamespace(cluster=ClusterRecord("cluster", range_cidr=cidr))
-    client = SimpleNamespace(get_cluster_info=AsyncMock(return_value=info))
-    notices = asyncio.run(check_trusted_ranges(client, found.project, files))
+    settings = find_docker_ranges(found.project, read_mounted_files(found.project, files))
+    notices = list_untrusting_settings(settings, cidr)
     assert all(cidr in str(notice) for notice in notices)
-    return [notice.subject for notice in notices], client.get_cluster_info.await_count
+    return [notice.subject for notice in notices], len(settings)
 
 
 @pytest.mark.parametrize(
@@ -72,6 +70,6 @@ def test_a_range_that_is_added_as_another_argument_ends_the_warning(tmp_path, co
     assert check(tmp_path, "/a", more=f"command: [{command}]") == ([], 1)
 
 
-def test_a_project_without_such_a_range_costs_no_request(tmp_path):
-    """Round trips are most of a deployment's time."""
+def test_a_project_without_such_a_range_sends_no_setting(tmp_path):
+    """Other ranges are no concern of the cluster."""
     assert check(tmp_path, "./missing:/m", more="environment: {A: 10.0.0.0/8}") == ([], 0)

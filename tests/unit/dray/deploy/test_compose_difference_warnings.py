@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from dray.compose import Loaded
-from dray.deploy.container_notes import list_container_notices
+from dray.deploy.container_notes import list_local_notices
+from dray.deploy.submission import describe_files
+from dray.scheduler.features.projects.pipeline.core.container_notes import list_container_notices
+from dray.scheduler.features.projects.pipeline.core.notice_log import parse_notice
 from tests.support.compose_configs import project_of
 
 SCALED = {"scale": 2, "configs": [{"source": "c", "mode": "0400"}]}
+
+
+def list_notices(loaded, deployed, environment):
+    """Return what the client and the manager find."""
+    loaded = replace(loaded, config={"services": {}, **loaded.config})
+    sent = describe_files(loaded, list_local_notices(loaded, environment)).notices
+    found = list_container_notices(loaded.project, deployed)
+    return [*(parse_notice(notice, set(deployed)) for notice in sent), *found]
 
 
 @pytest.mark.parametrize(
@@ -40,9 +53,7 @@ def test_differences_from_compose_warn_only_for_services_not_yet_deployed(
     )
     loaded = Loaded(converted.project, {"configs": {"c": {"file": str(tmp_path / "script")}}})
     environment = {"DOCKER_CONFIG": str(tmp_path)}
-    warnings = list_container_notices(loaded, (), environment)
+    warnings = list_notices(loaded, (), environment)
     assert len(warnings) == bool(expected)
     assert all(expected in str(warning) and not warning.is_deployed for warning in warnings)
-    assert all(
-        notice.is_deployed for notice in list_container_notices(loaded, {"web"}, environment)
-    )
+    assert all(notice.is_deployed for notice in list_notices(loaded, {"web"}, environment))

@@ -15,6 +15,7 @@ from dray.deploy.source import (
     drops_settings,
     inherit_remotes,
     is_from_elsewhere,
+    read_earlier_files,
 )
 from dray.files import DiskFiles
 from dray.model import ProjectSource
@@ -159,8 +160,8 @@ def test_a_worktree_has_its_repositorys_remotes_and_an_export_keeps_the_stored_o
 def test_other_files_are_from_elsewhere_only_in_another_directory(old, remotes, expected):
     """Without a repository, the earlier files identify the directory."""
     new = ProjectSource(("prod.yaml",), git_remotes=remotes)
-    disk = SimpleNamespace(exists={"/app/base.yaml"}.__contains__)
-    assert is_from_elsewhere(old, new, "/app", disk) is expected
+    disk = SimpleNamespace(exists={"/app/base.yaml"}.__contains__, read=lambda *_: b"services: {}")
+    assert is_from_elsewhere(read_earlier_files(old, "/app", disk), new) is expected
 
 
 @pytest.mark.parametrize(
@@ -180,5 +181,6 @@ def test_a_file_that_is_left_out_counts_only_for_its_own_services(tmp_path, old,
     for name, service in (("base", "web"), ("prod", "web"), ("tools", "debug")):
         (tmp_path / f"{name}.yaml").write_text(f"services: {{{service}: {{image: a}}}}")
     (tmp_path / "all.yaml").write_text("include: [prod.yaml]")
-    assert drops_settings(old, new, {"web"}, str(tmp_path), DiskFiles()) is expected
-    assert not drops_settings(old, new, (), str(tmp_path), DiskFiles())
+    earlier = read_earlier_files(old, str(tmp_path), DiskFiles())
+    assert drops_settings(earlier, new, {"web"}) is expected
+    assert not drops_settings(earlier, new, set())

@@ -7,7 +7,7 @@ an earlier release stored, a notice is new unless the deployed project shows oth
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from dataclasses import replace
 from typing import Final
 
@@ -27,10 +27,11 @@ _MARKER: Final = bytes(DIGEST_BYTES)  # tells a deployment without notices from 
 _FIELD_OVERHEAD_BYTES: Final = 3  # protobuf's tag and length
 
 
-def parse_notice(sent: FileNotice) -> Notice:
-    """Return a submitted notice; a later release may have more kinds."""
-    kind = NoticeKind.__members__.get(sent.kind, NoticeKind.FILE)
-    return Notice(kind, sent.subject, sent.text, sent.cause, sent.is_deployed)
+def parse_notice(sent: FileNotice, deployed: Set[str] = frozenset()) -> Notice:
+    """Return a submitted notice, given the deployed services."""
+    kind = NoticeKind.__members__.get(sent.kind, NoticeKind.FILE)  # a later release has more
+    is_deployed = set(sent.services) <= deployed if sent.services else sent.is_deployed
+    return Notice(kind, sent.subject, sent.text, sent.cause, is_deployed)
 
 
 class NoticeLog:

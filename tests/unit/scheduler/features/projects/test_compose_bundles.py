@@ -8,6 +8,7 @@ from dray.errors import InvalidCompose, InvalidRequest
 from dray.model import ProjectSpec
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle
 from dray.scheduler.features.projects.compose.conversion import convert_bundle
+from dray.scheduler.features.projects.pipeline.core.secrets import use_stored_secrets
 from dray.views import ProjectFile
 
 DIGEST = "sha256:" + "1" * 64
@@ -17,9 +18,11 @@ WEB = "services: {web: {image: web}}"
 def convert(files, deployed=None, **options):
     """Return the loaded bundle of files that are given as text by path."""
     listed = [ProjectFile(path, text.encode()) for path, text in files.items()]
-    return convert_bundle(
+    loaded = convert_bundle(
         ComposeBundle(listed, **options), lambda name: deployed or ProjectSpec(name)
     )
+    use_stored_secrets(loaded.project, loaded.submission.files, deployed, ())
+    return loaded
 
 
 def convert_service(keys, files=None, deployed=None, top="", **options):

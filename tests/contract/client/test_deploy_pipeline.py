@@ -1,0 +1,228 @@
+"""A deployment is tied to the release that it has read, and its call survives interruptions."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import replace
+
+import pytest
+
+from dray.client import Write
+from dray.client.channels import Channels
+from dray.client.deploy import Written, submit
+from dray.errors import InvalidRequest, Unavailable, Unimplemented
+from dray.model import ProjectSource
+from dray.scheduler.features.projects.pipeline import handlers
+from dray.scheduler.features.projects.pipeline.advice import Advisor
+from dray.scheduler.features.projects.writes import ProjectWriteHandlers
+from dray.scheduler.store.core.keys import project_key
+from dray.scheduler.store.interface import Delete
+from dray.views import ChangeKind, ClientStep, DeployNeed, EarlierFiles, FileFacts, Submission
+from tests.contract.client.commands import run_command
+from tests.contract.client.rig import cluster, project_of, with_nodes
+from tests.contract.client.test_pull import SERVICES, TWO, deployed_shop
+from tests.lab.wait import until
+from tests.support.builders import a_service
+
+PROJECT = project_of(a_service("web"))
+
+
+@pytest.fixture(autouse=True)
+def _empty_host(tmp_path, monkeypatch):
+    """Work in a new directory, without a Docker Engine."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/docker.sock")
+
+
+def interrupt_next(monkeypatch, owner, name, other_work):
+    """Run something else before the next call of a method."""
+    original = getattr(owner, name)
+
+    async def delayed(*arguments, **options):
+        monkeypatch.setattr(owner, name, original)
+        await other_work()
+        return await original(*arguments, **options)
+
+    monkeypatch.setattr(owner, name, delayed)
+
+
+async def deploy(client, project=PROJECT, on_event=lambda _: None, **fields):
+    """Submit a project."""
+    return await submit(
+        client, project, Submission(**fields), Write(), credentials={}, on_event=on_event
+    )
+
+
+async def write_file(directory, **services):
+    """Write the Compose file."""
+    text = json.dumps({"name": "shop", "services": services})
+    await asyncio.to_thread((directory / "compose.yaml").write_text, text)
+
+
+@pytest.mark.parametrize("commands", [["pull", "up -d"], ["pull"]])
+async def test_a_slow_deployment_does_not_undo_a_pull(commands, tmp_path, monkeypatch):
+    """It has chosen the old image already, and plans again."""
+    async with deployed_shop(tmp_path) as shop:
+
+        async def run_pipeline():
+            for command in commands:
+                await shop.run(*command.split())
+
+        await shop.write({**SERVICES, "tool": SERVICES["web"]})
+        interrupt_next(monkeypatch, ProjectWriteHandlers, "apply_spec", run_pipeline)
+        assert await shop.up() == [TWO] * 3
+
+
+async def test_a_deployment_names_the_change_that_it_overwrites(tmp_path, monkeypatch):
+    """Only one that was made after its files were read; otherwise files are changed every day."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        for version in (1, 2):
+            await write_file(tmp_path, db={"image": "db"}, web={"image": f"web:{version}"})
+            assert "somebody else" not in (await run_command(made, "up", "-d"))[2]
+
+        async def deploy_other():
+            files = {"compose.yaml": "name: shop\nservices: {web: {image: 'web:3'}}"}
+            await client.apply_compose(files)
+
+        interrupt_next(monkeypatch, Advisor, "check_nodes", deploy_other)
+        status, _, messages = await run_command(made, "up", "-d")
+        assert "shop/web had been changed by somebody else since this file was read" in messages
+        assert (status, "image: web:2 → web:3" in messages) == (0, True)
+        assert "shop/db had" not in messages
+
+
+async def test_local_paths_are_read_again_after_another_release(tmp_path, monkeypatch):
+    """The other release has mounted a node's file, which a copy from before it would hide."""
+    path = tmp_path / "app.conf"
+    await asyncio.to_thread(path.write_text, "x")
+    await write_file(tmp_path, web={"image": "web", "volumes": ["./app.conf:/app.conf:ro"]})
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 2)
+
+        async def deploy_other():
+            text = (
+                f"name: shop\nservices: {{web: {{image: web, volumes: ['{path}:/app.conf:ro']}}}}"
+            )
+            await client.apply_compose({"compose.yaml": text})
+
+        interrupt_next(monkeypatch, Advisor, "check_nodes", deploy_other)
+        status, _, messages = await run_command(made, "up", "-d")
+        container = (await client.get_project("shop")).spec.services[0].task.container
+    assert (status, [mount.source for mount in container.mounts]) == (0, [str(path)]), messages
+
+
+async def test_an_answer_holds_only_for_the_source_that_the_user_was_asked_about():
+    """A third checkout has deployed during the question."""
+    first, second, own = (ProjectSource((f"{name}.yaml",)) for name in ("a", "b", "c"))
+    steps = (ClientStep.READ_EARLIER_FILES, ClientStep.CONFIRM)
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(PROJECT, source=first)
+        asked = await deploy(client, source=own, steps=steps, earlier=EarlierFiles(first))
+        assert asked == DeployNeed(ClientStep.CONFIRM)
+        await client.apply_project(PROJECT, source=second)
+        answer = EarlierFiles(first, is_confirmed=True)
+        again = await deploy(client, source=own, steps=steps, earlier=answer)
+        assert again == DeployNeed(ClientStep.READ_EARLIER_FILES, second)
+        await deploy(client, source=own, steps=steps, earlier=replace(answer, source=second))
+        assert (await client.get_project("shop")).project.source == own
+
+
+async def test_a_retry_on_another_scheduler_gets_the_first_result(monkeypatch):
+    """`--force-recreate` would otherwise replace the tasks twice."""
+    apply = ProjectWriteHandlers.apply_spec
+
+    async def lose_response(*arguments, **options):
+        monkeypatch.setattr(ProjectWriteHandlers, "apply_spec", apply)
+        await apply(*arguments, **options)
+        raise Unavailable("the connection has broken")
+
+    async with cluster(2) as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(client)
+        monkeypatch.setattr(ProjectWriteHandlers, "apply_spec", lose_response)
+        response = (await deploy(client, force_recreate=True)).response
+        assert (response.is_repeated, response.services[0].revision) == (True, 2)
+        assert (await client.get_service("shop", "web")).service.record.revision == 2
+
+
+async def test_a_deployment_waits_for_a_removal_and_keeps_its_call_alive(monkeypatch):
+    """`dray down -d`, then `dray up`."""
+    monkeypatch.setattr(handlers, "HEARTBEAT_INTERVAL_S", 0.01)
+    events, replies, exchange = [], [], Channels.exchange
+
+    def count_replies(channels, method, requests, reply_type, on_reply):
+        return exchange(
+            channels, method, requests, reply_type, lambda r: (replies.append(r), on_reply(r))
+        )
+
+    monkeypatch.setattr(Channels, "exchange", count_replies)
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(PROJECT)
+        await client.remove_project("shop")
+        waiting = asyncio.create_task(deploy(client, on_event=events.append, wait_s=600))
+        await until(lambda: len(replies) > 3)
+        assert (events, waiting.done()) == (
+            ["project shop is being removed: waiting for that"],
+            False,
+        )
+        await made.write(Delete(project_key("shop")))  # as the leader does at the end
+        assert (await waiting).result.is_first
+
+
+async def test_only_orphans_are_reported_of_the_services_that_are_left_alone():
+    """`db` is in the files, but not selected."""
+    events, files = [], FileFacts(declared_services=("db", "web"))
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(a_service("db"), a_service("old")))
+        written = await deploy(client, on_event=events.append, files=files)
+    changes = [(change.service, change.kind) for change in written.response.services]
+    assert changes == [("old", ChangeKind.KEPT), ("web", ChangeKind.CREATED)]
+    assert sum("does not have: old; they keep running" in event.message for event in events) == 1
+
+
+async def test_a_project_is_submitted_in_parts(monkeypatch):
+    """The second scheduler forwards the dry run."""
+    monkeypatch.setattr("dray.client.large.MESSAGE_BYTES_MAX", 0)
+    monkeypatch.setattr("dray.client.large.PROJECT_CHUNK_BYTES", 1)
+    project = project_of(*(a_service(f"s{number}") for number in range(3)))
+    async with cluster(2) as made, made.client(made.schedulers[1]) as client:
+        await with_nodes(made, 1)
+        for write in (Write(dry_run=True), Write()):
+            written = await submit(
+                client, project, Submission(), write, credentials={}, on_event=lambda _: None
+            )
+            assert (len(written.response.services), written.result.is_first) == (3, True)
+
+
+@pytest.mark.parametrize("old_count", [1, 2])
+async def test_schedulers_of_an_earlier_release_are_skipped(old_count, monkeypatch):
+    """If all are, the error says how to go on."""
+    open_call = Channels.open
+    async with cluster(2) as made, made.client() as client:
+        await with_nodes(made, 1)
+        old = [scheduler.address for scheduler in made.schedulers[:old_count]]
+
+        def open_unknown(channels, method, *arguments, **options):
+            method = "Unknown" if channels.host in old else method
+            return open_call(channels, method, *arguments, **options)
+
+        monkeypatch.setattr(Channels, "open", open_unknown)
+        if old_count == 1:
+            assert isinstance(await deploy(client), Written)
+        else:
+            with pytest.raises(Unimplemented, match="dray cluster upgrade"):
+                await deploy(client)
+
+
+@pytest.mark.parametrize("fields", [{"wait_s": -1.0}, {"wait_s": 1e9}, {"run": "absent"}])
+async def test_an_invalid_submission_is_refused(fields):
+    """Nothing is stored."""
+    async with cluster() as made, made.client() as client:
+        with pytest.raises(InvalidRequest):
+            await deploy(client, **fields)
+        assert not (await client.list_projects()).projects
