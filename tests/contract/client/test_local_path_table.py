@@ -9,9 +9,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from dray.client import Client
 from dray.compose.mounts.local_mounts import COPIED_DIRECTORY_FILES_MAX
 from dray.compose.mounts.mount_plan import ClusterFacts
+from dray.compose.mounts.places import record_places
 from dray.deploy import local_files
 from dray.model import LocalPath, LocalPlace
 from tests.contract.client.commands import run_command
@@ -114,16 +114,10 @@ async def test_a_global_service_gets_a_copy_where_no_mirror_would_do(tmp_path, m
 
 async def test_places_that_an_earlier_release_did_not_store_make_no_revision(tmp_path, monkeypatch):
     """The first deployment stores the service as that release did."""
-    send = Client._apply_project
-
-    async def send_without_places(client, requests, write):
-        requests[0].project.services[0].ClearField("local_paths")
-        return await send(client, requests, write)
-
     services = {"web": {"image": "web", "volumes": ["./certs:/certs:ro"]}}
     async with two_nodes(tmp_path) as (rig, _):
-        monkeypatch.setattr(Client, "_apply_project", send_without_places)
+        monkeypatch.setattr(local_files, "record_places", lambda _, project, _files: project)
         first = await deploy(rig, monkeypatch, "first", services, is_node=False)
         assert not first["web"].spec.local_paths
-        monkeypatch.setattr(Client, "_apply_project", send)
+        monkeypatch.setattr(local_files, "record_places", record_places)
         assert await deploy(rig, monkeypatch, "first", services, is_node=True) == first

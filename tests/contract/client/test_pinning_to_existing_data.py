@@ -77,11 +77,12 @@ class Rig:
         self.made.first.relays.inventories[node_id(number)] = [response]
 
     async def apply(self, text, name="shop", **options):
-        """Apply a file, keep its notes, and return the warnings."""
+        """Apply a file, keep its notes, and return the warnings about where its data is."""
         project = replace(await asyncio.to_thread(load_project, text), name=name)
         texts = (await self.client.apply_project(project, Write(**options))).header.warnings
         self.notes = [text for text in texts if text.startswith("note: ")]
-        return "\n".join(text for text in texts if text not in self.notes)
+        warnings = (text for text in texts if text not in self.notes)
+        return "\n".join(text for text in warnings if "has no backup" not in text)
 
     async def deploy(self, kind="volume", extra="", **options):
         """Apply a database with one kind of data."""

@@ -215,7 +215,8 @@ async def test_the_plan_does_not_report_that_tasks_wait():
     """The takeover itself holds them."""
     async with two_nodes() as rig:
         warnings = (await rig.start(write=Write(dry_run=True))).header.warnings
-        assert [text for text in warnings if not text.startswith("note: ")] == []
+        (warning,) = (text for text in warnings if not text.startswith("note: "))
+        assert warning.startswith("shop/data holds a database and has no backup")
 
 
 async def test_a_failed_takeover_resumes_compose_only_after_its_tasks_are_gone():

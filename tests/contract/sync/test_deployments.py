@@ -169,7 +169,7 @@ async def test_a_commit_waits_for_a_running_migration(remote, monkeypatch, endin
     async with sync_rig(remote) as rig:
         await rig.add({"compose.yaml": text, ".env": "TAG=1"})
 
-        async def start_migration(*_):
+        async def start_migration(*_, **_options):
             await with_nodes(rig.made, 1)
             await rig.made.assign({1: [task]})
             rig.made.report(running(task))
@@ -223,7 +223,7 @@ async def test_a_new_commit_runs_a_completed_job_again_but_a_poll_does_not(remot
 async def test_a_failed_pull_suggests_the_registry_auth_flag(remote, monkeypatch):
     """`docker login` alone does not reach a sync."""
 
-    async def refuse(*_):
+    async def refuse(*_, **_options):
         raise FailedPrecondition("cannot pull", hint=PULL_FAILURE_HINT)
 
     monkeypatch.setattr(images, "prepull_images", refuse)
