@@ -56,7 +56,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Pull the images, and list what has changed."""
     from dray.cli.views.pulls import PullView
-    from dray.deploy.images.base_images import BaseImage, check_base_images
+    from dray.deploy.images.base_images import check_base_images
+    from dray.deploy.images.base_results import BaseImage
     from dray.deploy.images.pull_results import PullStatus
     from dray.deploy.images.pulling import PullOptions, pull_images
 

@@ -11,7 +11,7 @@ from dray.cli.views.text import format_age, format_timestamp
 from dray.deploy.images.pull_results import PullStatus
 
 if TYPE_CHECKING:
-    from dray.deploy.images.base_images import BaseImage
+    from dray.deploy.images.base_results import BaseImage
     from dray.deploy.images.pull_results import PullResult
     from dray.views import RegistryLogin
 

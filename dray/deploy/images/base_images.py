@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from dray.access.registry_logins import read_registry_credentials
+from dray.deploy.images.base_results import BaseImage
+from dray.deploy.images.build_command import override_build
 from dray.deploy.images.build_graph import find_final_base, list_bases_of
 from dray.deploy.images.docker_client import inspect_local_images, is_unknown_to_registry
 from dray.deploy.images.pull_results import PullStatus
@@ -32,22 +34,6 @@ _NODES_MAX: Final = 5  # that are asked for a service's image
 _CONCURRENT_CHECKS_MAX: Final = 4
 
 
-@dataclass(frozen=True, slots=True)
-class BaseImage:
-    """The base of a service's last build stage, and whether the deployed image is built on it.
-
-    Attributes:
-        status: `CURRENT`, `MOVED`, or `SKIPPED` if that is unknown.
-        newest_digest: What the base's tag names now; empty: unknown.
-        reason: Why the status is unknown, or what to do.
-    """
-
-    image: str
-    status: PullStatus
-    newest_digest: str = ""
-    reason: str = ""
-
-
 def pull_base_images(builds: Sequence[Build], output: DeployOutput) -> list[Build]:
     """Return builds that use the newest images of their bases; blocks.
 
@@ -60,7 +46,8 @@ def pull_base_images(builds: Sequence[Build], output: DeployOutput) -> list[Buil
     bases = {build.service: set(map(full_name, list_bases_of(build))) for build in builds}
     unpulled = {full_name(build.image) for build in builds}
     named = sorted(filter(is_reference, set[str]().union(*bases.values()) - unpulled))
-    for name, local in inspect_local_images(named).items():
+    present = inspect_local_images(named)
+    for name, local in present.items():
         if not local.registry_digest:
             unpulled.add(name)
         elif "@" not in name:
@@ -75,12 +62,14 @@ def pull_base_images(builds: Sequence[Build], output: DeployOutput) -> list[Buil
                 raise FailedPrecondition(problem, hint="to build on the local one, omit --pull")
             output.warn(f"warning: {problem}; the local one is used")
             unpulled.add(name)
-    return [
-        build
-        if build.bases or bases[build.service] & unpulled
-        else replace(build, options={**build.options, "pull": True})
-        for build in builds
-    ]
+
+    def needs_flag(build: Build) -> bool:
+        """Return whether the build may have a base that was not pulled, and none must stay."""
+        own = bases[build.service]
+        is_pulled = bool(own) and own <= present.keys()
+        return not (is_pulled or build.bases or own & unpulled)
+
+    return [override_build(build, (), pull=needs_flag(build)) for build in builds]
 
 
 async def check_base_images(

@@ -85,8 +85,9 @@ def test_local_tags_are_pulled_once_and_images_that_were_built_here_never(docker
         make_build("worker", "FROM docker.io/library/python:3.14"),
         make_build("legacy", "FROM own"),
         make_build("top", "FROM shop-web"),
+        Build("remote", "remote", {"context": "https://git.test/shop.git"}),
     )
-    assert list_pulling(docker, *builds) == ["web", "worker"]
+    assert list_pulling(docker, *builds) == ["web", "remote"]
     assert docker.pulls == [("--platform", "linux/arm64", "python:3.14")]
 
 
