@@ -44,6 +44,7 @@ from dray.scheduler.features.cluster_backups.feature import (
     CLUSTER_BACKUPS,
 )
 from dray.scheduler.features.containers.feature import CONTAINERS
+from dray.scheduler.features.controls.feature import CONTROLS
 from dray.scheduler.features.credentials.feature import CREDENTIALS
 from dray.scheduler.features.directories.feature import DIRECTORIES
 from dray.scheduler.features.images.feature import IMAGES
@@ -60,6 +61,7 @@ from dray.scheduler.features.takeovers.feature import TAKEOVERS
 from dray.scheduler.features.upgrades.feature import UPGRADES
 from dray.scheduler.features.usage.feature import USAGE
 from dray.scheduler.features.volumes.feature import VOLUMES
+from dray.scheduler.features.waits.feature import WAITS
 from dray.scheduler.features.web.feature import WEB
 from dray.scheduler.leader.election.absent_managers import (
     COMPARE_TIMEOUT_S,
@@ -129,6 +131,8 @@ FEATURES: Final = (
     ALERTS,
     SUPPORT,
     PROJECTS,
+    CONTROLS,
+    WAITS,
 )
 NODE_SERVICE_NAME: Final = "dray.api.v1.NodeService"
 STOP_GRACE_S: Final = 2.0  # for calls in flight when the scheduler stops

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -12,21 +12,26 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_project_flags, parse_services
 from dray.cli.workflows.compose.deployed_comparison import (
+    build_selection,
     includes_orphans,
-    list_spared,
+    list_volume_keys,
     load_local_project,
-    note_unselected,
 )
-from dray.cli.workflows.services.remove import remove_services_and_wait, wait_for_local_removal
-from dray.cli.workflows.services.selection import fetch_services, select_services
+from dray.cli.workflows.services.remove import is_removed, wait_for_local_removal, wait_for_removal
 from dray.errors import DrayError, NotFound, UsageError
 
 if TYPE_CHECKING:
+    from dray.cli.workflows.services.control import ServiceControl
     from dray.cli.workflows.storage.service_data import NodeVolume
     from dray.client import Client, Write
     from dray.compose import Loaded
-    from dray.model import ServiceSpec
-    from dray.views import RemoveProjectResponse, ServiceSelection, TearDownProjectResponse
+    from dray.views import (
+        ControlServicesResponse,
+        RemoveProjectResponse,
+        ServiceSelection,
+        Task,
+        TearDownProjectResponse,
+    )
 
 
 EXAMPLES = {
@@ -96,52 +101,50 @@ async def _remove_project_or_services(
 ) -> ExitCode:
     from dray.cli.base.connection import open_client
     from dray.cli.workflows.compose.other_repository import confirm_repository
+    from dray.cli.workflows.services.control import ServiceControl
     from dray.cli.workflows.storage.cleanup import note_kept_anonymous_volumes
-    from dray.cli.workflows.wait.pre_stop_failures import HookWatch
-    from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
     from dray.client import Write
+    from dray.views import ServiceAction
 
     write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
     async with open_client(context) as client:
         await confirm_repository(client, args, context, project, deletes_volumes=args.volumes)
-        selection, flags = None, ""
+        control = ServiceControl(client, context, args, project, ServiceAction.REMOVE, names)
         if local is not None:
-            deployed = select_services(project, await fetch_services(client, project), names, local)
-            if not deployed and (names or not await _is_deployed(client, project)):
-                if names or not args.volumes:
+            control.selection = build_selection(local)
+            control.includes_orphans = includes_orphans(args, local)
+        elif reports_as_compose(args) and not await _is_deployed(client, project):
+            return await _check_leftovers(client, args, context, project)
+        tasks = () if args.detach or args.volumes else await _list_tasks(client, project)
+        volumes = await _find_own_volumes(control, local) if args.volumes else []
+        reply = await control.send(write) if names or local else None
+        if reply and (reply.services or reply.awaited):
+            names = [change.service for change in (*reply.services, *reply.awaited)]
+            status = await _wait_for_services(control, reply, volumes)
+        else:
+            if reply and not reply.covers_project:
+                if names or not (local and args.volumes) or await _is_deployed(client, project):
                     context.warn("nothing to remove")
                     return ExitCode.CONVERGED
                 write = Write(if_revision=await _store_selected_volumes(client, local))
-            names = [name for name in names if name in deployed]
-            specs = [service.record.spec for service in deployed.values()]
-            if not names and (kept := list_spared(args, local, specs)):
-                note_unselected(context, project, kept)
-                if not (names := sorted(deployed.keys() - {spec.name for spec in kept})):
-                    context.warn("nothing to remove")
-                    return ExitCode.CONVERGED
-            elif not names:
-                flags = _list_missing_flags(args, local)
-                selection = _build_selection(local) if args.volumes and flags else None
-        elif reports_as_compose(args) and not await _is_deployed(client, project):
-            return await _check_leftovers(client, args, context, project)
-        tasks = [] if args.detach else await list_tasks_to_stop(client, project, names or None)
-        hooks = await HookWatch.begin(client, project)
-        if names:
-            volumes = await _find_own_volumes(client, project, names, local) if args.volumes else []
-            status = await _remove_services_and_wait(
-                client, args, context, project, names, write, volumes=volumes
-            )
-        else:
+            flags = _list_missing_flags(args, local) if local else ""
+            selection = control.selection if args.volumes and flags else None
             status = await _remove_project_and_wait(
                 client, args, context, project, write, selection, flags=flags
             )
-        status = status or await check_tasks_stopped(client, context, tasks)
         if reports_as_compose(args) and not (status or args.detach):
             await wait_for_local_removal(context, project, names)
-        if not (status or args.volumes):
-            await note_kept_anonymous_volumes(client, context.warn, tasks)
-        hook_status = await hooks.report(context, names or None)
-        return status or hook_status
+        if not status:
+            removed = [task for task in tasks if not names or task.slot.service in names]
+            await note_kept_anonymous_volumes(client, context.warn, removed)
+        return status
+
+
+async def _list_tasks(client: Client, project: str) -> Sequence[Task]:
+    try:
+        return (await client.list_tasks(project, with_ended=True, with_history=True)).tasks
+    except NotFound:  # the write that follows reports it
+        return ()
 
 
 async def _store_selected_volumes(client: Client, local: Loaded) -> int:
@@ -154,7 +157,7 @@ async def _store_selected_volumes(client: Client, local: Loaded) -> int:
     from dray.model import ProjectSpec
 
     project = local.project
-    mounted = _list_volume_keys(project.services)
+    mounted = list_volume_keys(project.services)
     volumes = tuple(v for v in project.volumes if v.key in mounted and not v.external)
     spec = ProjectSpec(project.name, volumes=volumes)
     return (await client.apply_project(spec, Write(if_revision=0))).revision
@@ -178,24 +181,6 @@ def _list_missing_flags(args: argparse.Namespace, local: Loaded) -> str:
     return " ".join(flags)
 
 
-def _build_selection(local: Loaded) -> ServiceSelection:
-    from dray.views import ServiceSelection
-
-    active = {service.name for service in local.project.services}
-    return ServiceSelection(
-        tuple(sorted(active)),
-        tuple(sorted(_list_volume_keys(local.project.services))),
-        tuple(sorted(local.declared_services - active)),
-    )
-
-
-def _list_volume_keys(services: Iterable[ServiceSpec]) -> set[str]:
-    from dray.model import MountKind
-
-    mounts = (mount for spec in services for mount in spec.task.container.mounts)
-    return {mount.source for mount in mounts if mount.kind is MountKind.VOLUME and mount.source}
-
-
 def _name_cluster(context: Context) -> str:
     """Return the cluster as the user knows it: by its context, and an address."""
     saved, address = context.settings.context, context.settings.hosts[0]
@@ -212,17 +197,15 @@ async def _remove_project_and_wait(
     *,
     flags: str,
 ) -> ExitCode:
-    import asyncio
-
     from dray.cli.base.connection import print_warnings
-    from dray.cli.terminal.status_line import StatusLine
     from dray.cli.workflows.storage.cleanup import (
         find_unreachable_holders,
         has_kept_data,
         summarize_volume_removal,
         try_fetch_inventory,
     )
-    from dray.deploy.removed import wait_until_project_gone
+    from dray.cli.workflows.wait.converged import find_exit_code, wait_and_report
+    from dray.views import WaitGoal, WaitQuery
     from dray.views.text import pluralize
 
     if args.volumes:
@@ -245,14 +228,12 @@ async def _remove_project_and_wait(
     if args.detach:
         print(f"project {project}: stopping {pluralize(reply.tasks, 'task')}", file=context.out)
         return ExitCode.CONVERGED
-    try:
-        async with asyncio.timeout(args.timeout):
-            with StatusLine(context.err) as line:
-                await wait_until_project_gone(client, project, line.show)
-    except TimeoutError:
-        context.warn(f"project {project} is still being removed after {args.timeout:g} s")
-        return ExitCode.TIMED_OUT
-    volumes, status = "", ExitCode.CONVERGED
+    revision = reply.header.store_revision
+    query = WaitQuery(project, (), revision, WaitGoal.REMOVED, timeout_s=args.timeout)
+    result = await wait_and_report(client, context, query)
+    volumes, status = "", find_exit_code(result)
+    if not is_removed(result):
+        return status
     if before is not None:
         after = await try_fetch_inventory(client)
         count, notes = summarize_volume_removal(project, reply.volumes, before, after)
@@ -261,7 +242,7 @@ async def _remove_project_and_wait(
             context.warn(note)
         holders -= after.storage_by_node.keys()
         if reports_as_compose(args) and has_kept_data(reply.volumes, after):
-            status = ExitCode.REFUSED  # a script would go on as if the project were empty
+            status = status or ExitCode.REFUSED  # a script would go on as if the project were empty
     summary = f"{pluralize(reply.tasks, 'task')}{volumes}"
     print(f"project {project}: removed, {summary}", file=context.out)
     for node in sorted(holders):
@@ -272,46 +253,46 @@ async def _remove_project_and_wait(
     return ExitCode.TIMED_OUT if holders else status
 
 
-async def _remove_services_and_wait(
-    client: Client,
-    args: argparse.Namespace,
-    context: Context,
-    project: str,
-    services: list[str],
-    write: Write,
-    *,
-    volumes: list[NodeVolume],
+async def _wait_for_services(
+    control: ServiceControl, reply: ControlServicesResponse, volumes: list[NodeVolume]
 ) -> ExitCode:
-    """Remove some services of a project, wait until their tasks have ended, and remove volumes."""
+    """Wait until the tasks of removed services have ended, and remove their volumes."""
+    from dray.cli.workflows.storage.service_data import remove_volumes
+    from dray.cli.workflows.wait.converged import find_exit_code
+
+    client, context, args = control.client, control.context, control.args
     # Docker removes a volume only after its containers, so -v waits despite --detach.
     timeout_s = None if args.detach and not volumes else args.timeout
-    status = await remove_services_and_wait(
-        client, context, project, services, write, timeout_s=timeout_s
-    )
-    if volumes and not status:
-        from dray.cli.workflows.storage.service_data import remove_volumes
-
+    if (
+        result := await wait_for_removal(client, context, control.project, reply, timeout_s)
+    ) is None:
+        return ExitCode.CONVERGED
+    if is_removed(result):
         await remove_volumes(client, context, volumes)
-    return status
+    return find_exit_code(result)
 
 
-async def _find_own_volumes(
-    client: Client, project: str, services: list[str], local: Loaded | None
-) -> list[NodeVolume]:
-    """Return the volumes that only these services use, except external ones and directories.
+async def _find_own_volumes(control: ServiceControl, local: Loaded | None) -> list[NodeVolume]:
+    """Return the volumes that only the removed services use, except external ones and directories.
 
     With a Compose file, one that it does not mount stays: it may be that of a forgotten override.
     """
     from dray.cli.workflows.storage.service_data import find_owner, find_volumes
+    from dray.client import Write
     from dray.cluster.directories import is_directory_key
 
+    client, project = control.client, control.project
+    preview = await control.send(Write(dry_run=True)) if control.names or local else None
+    if preview is None or not (preview.services or preview.awaited):
+        return []  # the whole project goes, or nothing
+    services = [change.service for change in (*preview.services, *preview.awaited)]
     spec = (await client.get_project(project, with_environment=False)).spec
     assert spec is not None
-    keys = _list_volume_keys(service for service in spec.services if service.name in services)
-    keys -= _list_volume_keys(service for service in spec.services if service.name not in services)
+    keys = list_volume_keys(service for service in spec.services if service.name in services)
+    keys -= list_volume_keys(service for service in spec.services if service.name not in services)
     keys &= {v.key for v in spec.volumes if not (v.external or is_directory_key(v.key))}
     if local is not None:
-        keys &= _list_volume_keys(local.project.services)
+        keys &= list_volume_keys(local.project.services)
     return await find_volumes(
         client, project, lambda volume: volume.key in keys or find_owner(volume) in services
     )

@@ -31,6 +31,7 @@ async def _promote_revision(args: argparse.Namespace, context: Context) -> ExitC
     from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.wait.converged import report_changes_and_wait
+    from dray.views import WriteKind
 
     name = parse_target(args.service, args, context, has_slot=False)
     async with open_client(context) as client:
@@ -38,5 +39,5 @@ async def _promote_revision(args: argparse.Namespace, context: Context) -> ExitC
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
         return await report_changes_and_wait(
-            client, context, args, name.project, view, is_promotion=True
+            client, context, args, name.project, view, kind=WriteKind.PROMOTION
         )

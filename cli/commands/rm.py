@@ -77,17 +77,18 @@ async def _select_removable(
 async def _remove(
     client: Client, args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
-    from dray.cli.workflows.services.remove import remove_services_and_wait, wait_for_local_removal
+    from dray.cli.workflows.services.remove import wait_for_local_removal, wait_for_removal
     from dray.cli.workflows.storage.service_data import find_owner, find_volumes, remove_volumes
-    from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
+    from dray.cli.workflows.wait.converged import find_exit_code
+    from dray.views import ServiceAction
 
     volumes = []
     if args.volumes:
         volumes = await find_volumes(client, project, lambda volume: find_owner(volume) in names)
-    tasks = await list_tasks_to_stop(client, project, names)
-    status = await remove_services_and_wait(client, context, project, names, timeout_s=args.timeout)
-    status = status or await check_tasks_stopped(client, context, tasks)
-    if not status:
+    reply = await client.control_services(project, ServiceAction.REMOVE, names)
+    result = await wait_for_removal(client, context, project, reply, args.timeout)
+    assert result is not None
+    if not (status := find_exit_code(result)):
         await remove_volumes(client, context, volumes)
         await wait_for_local_removal(context, project, names)
     return status

@@ -98,13 +98,10 @@ async def _scale_services(
         list_stopped_replicas,
     )
     from dray.cli.workflows.wait.converged import report_changes_and_wait
-    from dray.cli.workflows.wait.pre_stop_failures import HookWatch
-    from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
     from dray.client import Write
+    from dray.views import WriteKind
 
     args.detach |= args.dry_run
-    stopped = [name for name, count in replicas.items() if not count and not args.detach]
-    tasks = await list_tasks_to_stop(client, project, stopped)
     deployed = await fetch_services(client, project)
     for name in sorted(replicas.keys() & deployed.keys()):
         spec = deployed[name].record.spec
@@ -114,15 +111,15 @@ async def _scale_services(
         running = [name for name, count in replicas.items() if count]
         dependencies = find_dependencies(deployed, running)
         replicas = {**list_stopped_replicas(dependencies.values()), **replicas}
-    hooks = await HookWatch.begin(client, project)
     write = Write(dry_run=args.dry_run)
     reply = await client.scale_services(project, replicas, write, stays_stopped=True)
     view = ChangesView(project, reply.revision, reply.services)
-    status = await report_changes_and_wait(client, context, args, project, view, is_scaling=True)
+    status = await report_changes_and_wait(
+        client, context, args, project, view, kind=WriteKind.SCALING
+    )
     if args.dry_run:
         context.warn("this was a dry run; nothing was changed")
-    await hooks.report(context, replicas)  # no failure, as in `docker compose`
-    return status or await check_tasks_stopped(client, context, tasks)
+    return status
 
 
 def _parse_replica_counts(args: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:

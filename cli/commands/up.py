@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from dray.cli.workflows.foreground.session import Foreground
     from dray.client import Client
     from dray.deploy.deployment import Deployment
-    from dray.deploy.rollout.progress import RolloutTracker
     from dray.model import ProjectSpec
     from dray.views import ApplyProjectResponse
 
@@ -330,8 +329,6 @@ async def _apply(
     args: argparse.Namespace, context: Context, deployment: Deployment, client: Client
 ) -> int | ClientStep:
     """Apply a project, or a part of it, and wait for it; or return the step that comes first."""
-    from dray.cli.workflows.wait.pre_stop_failures import HookWatch
-
     project = deployment.loaded.project
     needs_proxies = False
     if any(service.dray.ingress for service in project.services):
@@ -339,8 +336,6 @@ async def _apply(
 
         needs_proxies = await auto_enable.is_awaiting_host_name(client)
     foreground = await _prepare_foreground(args, context, deployment, client)
-    has_hooks = any(service.task.container.pre_stop for service in project.services)
-    hooks = await HookWatch.begin(client, project.name) if has_hooks else None
     renew = partial(_renew_volumes, client, context, args, project.name)
 
     def adapt(spec: ProjectSpec) -> ProjectSpec:
@@ -357,113 +352,30 @@ async def _apply(
         return reply
     # Imported only now, so that the deployment does not wait for the reporting code.
     from dray.cli.views.changes import ChangesView
-    from dray.cli.workflows.wait.converged import report_changes_and_wait
-    from dray.cli.workflows.wait.urls import print_urls
+    from dray.cli.workflows.wait import deployed
     from dray.views.text import change_lines
 
     show_values = getattr(args, "show_values", False)
     if args.dry_run:
         return _print_dry_run_plan(context, project, reply, show_values=show_values)
     proxies = await auto_enable.start_proxies(client, context) if needs_proxies else None
+    view = ChangesView(project.name, reply.revision, reply.services, project)
     if foreground:
         context.err.writelines(
             f"{line}\n"
             for line in change_lines(project.name, reply.services, show_values=show_values)
         )
-        await print_urls(client, context, project)
+        await deployed.print_addresses(client, context, view)
         return await foreground.follow(reply.services)
     is_plain = not (args.detach or args.wait or args.watch)
     if is_plain and deployment.result.is_first and context.err.isatty():
         _print_next_commands(context, deployment.result.hidden_notices)
-    view = ChangesView(project.name, reply.revision, reply.services, project)
-    status = await report_changes_and_wait(
-        client, context, args, project.name, view, is_release=True
-    )
-    if hooks is not None:
-        await hooks.report(context)  # no failure, as in `docker compose`
-    if status is not ExitCode.CONVERGED:
-        return status
-    return await _confirm_deployment(
-        args, context, deployment, client, reply=reply, proxies=proxies
-    )
-
-
-async def _confirm_deployment(
-    args: argparse.Namespace,
-    context: Context,
-    deployment: Deployment,
-    client: Client,
-    *,
-    reply: ApplyProjectResponse,
-    proxies: RolloutTracker | None,
-) -> ExitCode:
-    """Check and report what remains once the services have converged."""
-    project, status = deployment.loaded.project, ExitCode.CONVERGED
-    if not args.detach and await deployment.check_if_overwritten(client, reply):
-        return ExitCode.REFUSED
-    context.out.flush()
-    if args.detach:
-        context.warn("did not wait for the containers to start; --wait does")
-    else:
-        status = await _wait_for_orphans(client, context, project.name, reply, args.timeout)
-    if args.no_start and not args.detach:
-        from dray.cli.workflows.services.created import check_created_containers
-
-        status = status or await check_created_containers(client, context, project.name, reply)
-    is_awaited = args.wait or not (args.detach or args.no_start or reports_as_compose(args))
-    await deployment.warn_if_unprotected(client, wait=is_awaited)
-    if proxies is not None and not args.detach:
-        from dray.cli.workflows.ingress import auto_enable
-
-        status = (
-            await auto_enable.wait_for_proxies(client, context, proxies, args.timeout) or status
-        )
-    if status is ExitCode.CONVERGED:
-        await _report_addresses(client, context, project, is_running=is_awaited)
-    return status
-
-
-async def _report_addresses(
-    client: Client, context: Context, project: ProjectSpec, *, is_running: bool
-) -> None:
-    """Print where the project is reached and, once it runs, which of its ports do not work."""
-    from dray.cli.workflows.wait.urls import print_urls, warn_of_port_problems
-
-    if is_running and any(service.dray.ingress for service in project.services):
-        from dray.cli.workflows.ingress.port_probes import warn_of_closed_ports
-
-        await warn_of_closed_ports(client, context, project)
-    await print_urls(client, context, project)
-    if is_running:
-        await warn_of_port_problems(client, context, project)
+    return await deployed.report_deployment(client, context, args, view, proxies)
 
 
 def _print_next_commands(context: Context, hidden_count: int) -> None:
     more = "; for differences from Compose: dray up --notes" if hidden_count else ""
     print(f"for the logs: dray logs -f{more}", file=context.err)
-
-
-async def _wait_for_orphans(
-    client: Client, context: Context, project: str, reply: ApplyProjectResponse, timeout_s: float
-) -> ExitCode:
-    """Wait until the containers of removed services are gone."""
-    import asyncio
-
-    from dray.cli.terminal.status_line import StatusLine
-    from dray.deploy.removed import wait_until_tasks_gone
-    from dray.views import ChangeKind
-
-    names = [change.service for change in reply.services if change.kind is ChangeKind.REMOVED]
-    if not names:
-        return ExitCode.CONVERGED
-    try:
-        async with asyncio.timeout(timeout_s):
-            with StatusLine(context.err) as line:
-                await wait_until_tasks_gone(client, project, names, line.show)
-    except TimeoutError:
-        context.warn(f"{', '.join(names)}: still being removed after {timeout_s:g} s")
-        return ExitCode.TIMED_OUT
-    return ExitCode.CONVERGED
 
 
 def _print_dry_run_plan(

@@ -51,7 +51,7 @@ async def _wait_for_exits(client: Client, context: Context, project: str, names:
     """Wait for one exit of each replica that runs or is about to."""
     from dray.cli.workflows.services.selection import fetch_services, select_services
     from dray.cli.workflows.wait.exited import ExitPoller, fetch_tasks
-    from dray.deploy.rollout.exits import STOPPED_EXIT_CODE, ExitTracker, find_exit, has_ended
+    from dray.cluster.exits import STOPPED_EXIT_CODE, ExitTracker, find_exit, has_ended
 
     services = select_services(project, await fetch_services(client, project), names)
     revisions = {name: _select_revision(service) for name, service in services.items()}

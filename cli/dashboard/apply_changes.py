@@ -38,8 +38,6 @@ from dray.cli.dashboard.core.changes import (
 )
 from dray.cli.dashboard.core.usage import service_key
 from dray.cli.workflows.diagnostics.changed_files import list_drain_warnings
-from dray.cli.workflows.services.remove import remove_services
-from dray.cli.workflows.services.selection import find_dependencies, list_stopped_replicas
 from dray.cli.workflows.storage.cleanup import execute_prune_plans, fetch_needed_images
 from dray.cli.workflows.storage.inventory import fetch_inventory
 from dray.cli.workflows.wait.drained import describe_staying_tasks
@@ -47,7 +45,7 @@ from dray.client import Client, Write
 from dray.cluster.revisions import may_have_served_traffic
 from dray.errors import FailedPrecondition
 from dray.model import Availability, ServiceKey
-from dray.views import PlannedAction, Service, StorageRemoval
+from dray.views import PlannedAction, Service, ServiceAction, StorageRemoval
 
 _DRY_RUN = Write(dry_run=True)
 
@@ -133,10 +131,13 @@ async def _preview_start(
     stopped = [name for name in change.services if _is_stopped(project, name, services)]
     if not stopped:
         raise FailedPrecondition("it is not stopped")
-    replicas = {name: await _last_nonzero_replica_count(client, project, name) for name in stopped}
-    siblings = {s.record.spec.name: s for s in services.values() if s.record.project == project}
-    replicas |= list_stopped_replicas(find_dependencies(siblings, stopped).values())
-    await client.scale_services(project, replicas, _DRY_RUN)
+    reply = await client.control_services(project, ServiceAction.START, stopped, _DRY_RUN)
+    replicas = {
+        item.service: int(difference.after)
+        for item in sorted(reply.services, key=lambda item: item.service not in stopped)
+        for difference in item.changes
+        if difference.path == "deploy.replicas"
+    }
     return start_confirmation(StartServices(project, tuple(replicas), tuple(replicas.values())))
 
 
@@ -161,8 +162,8 @@ async def apply_change(change: ClusterChange, client: Client) -> None:
                 await client.update_node(node, availability=wanted)
         case StopService(service):
             await _stop(service, client, Write())
-        case StartServices(project, stopped, replicas):
-            await client.scale_services(project, dict(zip(stopped, replicas, strict=True)))
+        case StartServices(project, stopped):
+            await client.control_services(project, ServiceAction.START, stopped)
         case SetSilence():
             await _set_silence(change, client, Write())
         case RunJob(service):
@@ -187,11 +188,19 @@ def _is_stopped(project: str, name: str, services: Mapping[str, Service]) -> boo
 
 async def _restart(change: RestartServices, client: Client, write: Write) -> None:
     for project, names in _group_services_by_project(change):
-        await client.restart_services(project, names, write)
+        await client.control_services(project, ServiceAction.RESTART, names, write)
 
 
 async def _stop(key: ServiceKey, client: Client, write: Write) -> Sequence[PlannedAction]:
-    return (await client.scale_services(key.project, {key.service: 0}, write, is_stop=True)).actions
+    """Stop a service as `dray stop` does; of a job, suspend the schedule and leave its runs."""
+    service = (await client.get_service(key.project, key.service)).service
+    if service is not None and service.record.spec.dray.schedule:
+        return (
+            await client.scale_services(key.project, {key.service: 0}, write, is_stop=True)
+        ).actions
+    return (
+        await client.control_services(key.project, ServiceAction.STOP, [key.service], write)
+    ).actions
 
 
 async def _set_silence(change: SetSilence, client: Client, write: Write) -> None:
@@ -201,17 +210,9 @@ async def _set_silence(change: SetSilence, client: Client, write: Write) -> None
     )
 
 
-async def _last_nonzero_replica_count(client: Client, project: str, service: str) -> int:
-    """Return how many replicas a service had when it last had any; one if it never did."""
-    revisions = (await client.list_revisions(project, service)).revisions
-    return next(
-        (revision.spec.mode.replicas for revision in revisions if revision.spec.mode.replicas), 1
-    )
-
-
 async def _remove_project_or_services(change: RemoveServices, client: Client, write: Write) -> None:
     if change.services:
-        await remove_services(client, change.project, change.services, write)
+        await client.control_services(change.project, ServiceAction.REMOVE, change.services, write)
     else:
         await client.remove_project(change.project, write)
 

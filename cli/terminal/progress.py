@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import math
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
+from dray.cli.terminal.status_line import StatusLine
 from dray.utils.terminal_text import can_redraw, escape_controls, escape_line, hides_progress
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from dray.cli.base.context import Context
-    from dray.deploy.rollout.progress import RolloutTracker, ServiceProgress
+    from dray.views import ServiceProgress, WaitResponse
 
 
 PROGRESS_BAR_WIDTH: Final = 10
 REDRAWS_PER_S: Final = 8
-REASON_DELAY_S: Final = 5.0  # most reasons for a wait pass sooner
 NOTE_LINES_MAX: Final = 2  # per service while live; the final frame shows all
 TERMINAL_ROWS_RESERVED: Final = 4  # the footer, the "and N more" line, and two lines for the shell
 _MARKS_BY_OUTCOME: Final = {
@@ -34,20 +33,34 @@ _FOOTER: Final = "Ctrl-C stops waiting; the cluster continues"
 
 
 @contextlib.contextmanager
-def progress_display(
-    context: Context, progress: RolloutTracker
-) -> Iterator[Callable[[list[str]], None]]:
-    """Yield the callback that receives the lines of every change.
+def progress_display(context: Context) -> Iterator[Callable[[WaitResponse], None]]:
+    """Yield the callback that receives every response of a wait.
 
     On a terminal each service has a line that is redrawn in place, with a failure or the reason for
     a long wait below, and the final frame stays. Otherwise the lines are written one by one.
     """
-    if hides_progress(context.err):
-        yield lambda _: None
-        return
-    if not can_redraw(context.err):
-        yield lambda lines: context.err.writelines(f"{line}\n" for line in lines)
-        return
+    rows: dict[str, ServiceProgress] = {}
+    with StatusLine(context.err) as status, contextlib.ExitStack() as block:
+
+        def show(response: WaitResponse) -> None:
+            if hides_progress(context.err):
+                return
+            if can_redraw(context.err):
+                is_first = bool(response.services) and not rows
+                rows.update((row.service, row) for row in response.services)
+                if is_first:
+                    block.enter_context(_draw_progress_block(context, rows))
+            else:
+                context.err.writelines(f"{line}\n" for line in response.progress_lines)
+            if response.activity:  # it comes when no service is pending
+                block.close()
+                status.show(response.activity)
+
+        yield show
+
+
+@contextlib.contextmanager
+def _draw_progress_block(context: Context, rows: dict[str, ServiceProgress]) -> Iterator[None]:
     from rich.live import Live
     from rich.spinner import Spinner
 
@@ -61,22 +74,15 @@ def progress_display(
     def draw() -> RenderableType:
         elapsed_s = None if is_final else clock.monotonic_s() - started_s
         size = (console.width, console.height)
-        statuses = progress.service_progress()
-        if not is_final:
-            statuses = [hide_passing_reasons(status, clock.monotonic_s()) for status in statuses]
+        statuses = sorted(rows.copy().values(), key=lambda row: row.service)  # on rich's thread
         return _render_progress_block(statuses, spinner, size, clock.unix_s(), elapsed_s)
 
     with Live(console=console, get_renderable=draw, refresh_per_second=REDRAWS_PER_S) as live:
+        live.refresh()
         try:
-            yield lambda _: live.refresh()
+            yield
         finally:
             is_final = True
-
-
-def hide_passing_reasons(status: ServiceProgress, now_s: float) -> ServiceProgress:
-    """Return a status without its problems, unless it fails or has stood still for a while."""
-    is_shown = status.is_notable or now_s - status.changed_s >= REASON_DELAY_S
-    return status if is_shown else dataclasses.replace(status, problems=())
 
 
 def format_progress_cells(status: ServiceProgress, now_unix_s: float) -> tuple[str, str, str, str]:
@@ -84,7 +90,7 @@ def format_progress_cells(status: ServiceProgress, now_unix_s: float) -> tuple[s
     share = status.ready_slots / status.desired_slots if status.desired_slots else 0.0
     filled = int(share * PROGRESS_BAR_WIDTH)  # full only when all are
     bar = "█" * filled + "░" * (PROGRESS_BAR_WIDTH - filled)
-    text, separator, details = escape_line(status.status_text).partition("; ")
+    text, separator, details = escape_line(status.summary).partition("; ")
     left_s = math.ceil(status.monitored_until_unix_s - now_unix_s)
     text += (f": {left_s} s left" if left_s > 0 else "") + separator + details
     return status.service, bar, f"{status.ready_slots}/{status.desired_slots}", text

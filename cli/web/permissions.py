@@ -14,10 +14,10 @@ from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.errors import DrayError
 
 RPC_BY_ACTION: Final = {
-    "restart": "RestartServices",
+    "restart": "ControlServices",
     "scale": "ScaleServices",
-    "stop": "ScaleServices",
-    "start": "ScaleServices",
+    "stop": "ControlServices",
+    "start": "ControlServices",
     "revert": "RevertService",
     "promote": "PromoteService",
     "run": "RunService",

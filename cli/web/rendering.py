@@ -14,8 +14,8 @@ from markupsafe import Markup
 
 from dray.cli.dashboard.core.graphs import HISTORY_MINUTES, GraphedMetric
 from dray.cli.dashboard.core.styled_text import strip_control_characters
-from dray.cli.views.addresses import describe_route
 from dray.cli.views.text import format_age, format_timestamp
+from dray.cluster.service_addresses import describe_route
 from dray.names import run_name
 from dray.views.text import format_commit, pluralize
 

@@ -7,8 +7,13 @@ from collections.abc import Collection
 
 from dray.cli.dashboard.core.cluster_state import ClusterObjects
 from dray.cli.dashboard.core.usage import service_key
-from dray.cli.views.addresses import Address, describe_service, find_floating_host, map_ready_hosts
 from dray.cluster.ingress import PROXY
+from dray.cluster.service_addresses import (
+    Address,
+    describe_service,
+    find_floating_host,
+    map_ready_hosts,
+)
 
 
 def list_addresses(objects: ClusterObjects, projects: Collection[str]) -> dict[str, list[Address]]:

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 
 	apiv1 "dray/api/v1"
@@ -13,112 +15,60 @@ import (
 // ErrDeployFailed is wrapped by Wait's error if a service will not converge.
 var ErrDeployFailed = errors.New("the deployment failed")
 
-// Wait watches a deployment until all its services have converged, across manager failures. It
-// returns an error if one fails, is rolled back or is replaced, or when ctx ends. Give ctx a
-// deadline: a new service that keeps crashing is restarted forever.
+// The manager's longest timeout, since the caller's context ends a wait.
+const waitTimeoutSeconds = 365 * 86400.0
+
+// Wait follows a deployment until all its services have converged, across manager failures. It
+// returns an error wherever `dray up` would fail, or when ctx ends. Give ctx a deadline: a service
+// that fits on no node waits forever.
 func (c *Client) Wait(ctx context.Context, applied *apiv1.ApplyComposeResponse) error {
-	wait := waiter{client: c, applied: applied, pending: "no leader has reported"}
+	request := &apiv1.WaitRequest{Query: &apiv1.WaitQuery{
+		Project:  applied.Project,
+		Changes:  applied.Services,
+		Revision: applied.Revision,
+		Kind:     apiv1.WriteKind_WRITE_KIND_DEPLOYMENT,
+		TimeoutS: new(waitTimeoutSeconds),
+	}}
+	pending := map[string]string{}
 	for {
-		err := wait.watch(ctx)
-		if err == nil || (ctx.Err() == nil && err != io.EOF && !shouldRetry(err)) {
+		result, err := c.follow(ctx, request, pending)
+		switch {
+		case result.GetOutcome() == apiv1.WaitOutcome_WAIT_OUTCOME_CONVERGED:
+			return nil
+		case result != nil:
+			lines := append([]string{result.Message}, result.Reasons...)
+			return fmt.Errorf("%w: %s", ErrDeployFailed, strings.Join(lines, "; "))
+		case ctx.Err() == nil && err != io.EOF && !shouldRetry(err):
 			return err
-		}
-		if !waitForRetry(ctx) {
-			return fmt.Errorf("%s has not converged: %s: %w", applied.Project, wait.pending, ctx.Err())
+		case !waitForRetry(ctx):
+			reasons := strings.Join(slices.Sorted(maps.Values(pending)), "; ")
+			if request.Position == nil {
+				reasons = "no leader has reported"
+			}
+			return fmt.Errorf("%s has not converged: %s: %w", applied.Project, reasons, ctx.Err())
 		}
 	}
 }
 
-type waiter struct {
-	client  *Client
-	applied *apiv1.ApplyComposeResponse
-	pending string // what it waits for; empty when it is done
-}
-
-func (w *waiter) watch(ctx context.Context) error {
+// follow makes one call. It keeps the request's position, and what each pending service lacks.
+func (c *Client) follow(ctx context.Context, request *apiv1.WaitRequest, pending map[string]string) (*apiv1.WaitResult, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	responses, err := w.client.Watch(ctx, &apiv1.WatchRequest{
-		Kinds:              []apiv1.WatchKind{apiv1.WatchKind_WATCH_KIND_SERVICE},
-		Project:            w.applied.Project,
-		WithoutEnvironment: true,
-	})
+	responses, err := c.ClusterServiceClient.Wait(ctx, request)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	services, isComplete := map[string]*apiv1.Service{}, false
 	for {
 		response, err := responses.Recv()
-		if err != nil {
-			return err
+		if err != nil || response.Result != nil {
+			return response.GetResult(), err
 		}
-		if response.IsReset {
-			services, isComplete = map[string]*apiv1.Service{}, false
-		}
-		for _, change := range response.Changes {
-			name := change.GetService().GetRecord().GetSpec().GetName()
-			if services[name] = change.GetService(); change.IsDeleted {
-				delete(services, name)
-			}
-		}
-		isComplete = isComplete || response.IsComplete
-		if isComplete && response.Header.GetIsObserved() && response.Header.StoreRevision >= w.applied.Revision {
-			if err := w.check(ctx, services); err != nil || w.pending == "" {
-				return err
+		request.Position = response.Position
+		for _, row := range response.Services {
+			pending[row.Service] = strings.Join(append([]string{row.Service}, row.Problems...), ": ")
+			if row.Outcome == apiv1.WaitOutcome_WAIT_OUTCOME_CONVERGED {
+				delete(pending, row.Service)
 			}
 		}
 	}
-}
-
-func (w *waiter) check(ctx context.Context, services map[string]*apiv1.Service) error {
-	var pending []string
-	for _, change := range w.applied.Services {
-		if change.Kind == apiv1.ChangeKind_CHANGE_KIND_REMOVED || change.Kind == apiv1.ChangeKind_CHANGE_KIND_KEPT {
-			continue
-		}
-		service := services[change.Service]
-		if failure := describeFailure(service, change.Revision); failure != "" {
-			return fmt.Errorf("%w: %s %s", ErrDeployFailed, change.Service, failure)
-		}
-		if !service.IsConverged {
-			pending = append(pending, strings.Join(append([]string{change.Service}, service.Problems...), ": "))
-		} else if service.Record.Revision > change.Revision {
-			if err := w.checkNotReplaced(ctx, change); err != nil {
-				return err
-			}
-		}
-	}
-	w.pending = strings.Join(pending, "; ")
-	return nil
-}
-
-// checkNotReplaced accepts a later revision that keeps the tasks, as scaling does.
-func (w *waiter) checkNotReplaced(ctx context.Context, change *apiv1.ServiceChange) error {
-	diff, err := w.client.DiffRevisions(ctx, &apiv1.DiffRevisionsRequest{
-		Project: w.applied.Project, Service: change.Service, FromRevision: &change.Revision,
-	})
-	for _, field := range diff.GetChanges() {
-		if field.ReplacesTasks {
-			return fmt.Errorf("%w: %s was replaced by revision %d", ErrDeployFailed, change.Service, diff.ToRevision)
-		}
-	}
-	return err
-}
-
-func describeFailure(service *apiv1.Service, revision int64) string {
-	if service == nil || service.Record.GetRevision() < revision {
-		return "was removed"
-	}
-	if rollout := service.Rollout; rollout.GetToRevision() >= revision && service.Desired > 0 {
-		switch rollout.GetState() {
-		case apiv1.RolloutState_ROLLOUT_STATE_ROLLING_BACK, apiv1.RolloutState_ROLLOUT_STATE_ROLLED_BACK:
-			return "is rolled back: " + rollout.Message
-		case apiv1.RolloutState_ROLLOUT_STATE_PAUSED:
-			return "is paused: " + rollout.Message
-		}
-	}
-	if service.Failed > 0 && !service.IsConverged {
-		return "has failed: " + strings.Join(service.Problems, "; ")
-	}
-	return ""
 }

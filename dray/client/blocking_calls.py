@@ -16,6 +16,7 @@ class BlockingCalls(BlockingCore):
     cancel_volume_operation = wrap_call(Client.cancel_volume_operation)
     check_drain = wrap_call(Client.check_drain)
     check_permissions = wrap_call(Client.check_permissions)
+    control_services = wrap_call(Client.control_services)
     copy_from_task = wrap_stream(Client.copy_from_task)
     copy_volume = wrap_stream(Client.copy_volume)
     create_deploy_key = wrap_call(Client.create_deploy_key)
@@ -146,4 +147,5 @@ class BlockingCalls(BlockingCore):
     update_reboot = wrap_call(Client.update_reboot)
     update_web = wrap_call(Client.update_web)
     verify_backup = wrap_stream(Client.verify_backup)
+    wait = wrap_stream(Client.wait)
     watch = wrap_stream(Client.watch)

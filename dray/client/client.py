@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from dray import views
 from dray.api.v1 import cluster_pb2, node_pb2, spec_pb2, state_pb2, types_pb2
 from dray.client.alerts import AlertCalls
+from dray.client.controls import ControlCalls
 from dray.client.dns import DnsCalls
 from dray.client.entry import EntryCalls
 from dray.client.images import ImageTagCalls
@@ -26,6 +27,7 @@ from dray.client.takeovers import TakeoverCalls
 from dray.client.unary import DEFAULT_WRITE, Write
 from dray.client.upgrades import UpgradeCalls
 from dray.client.volumes import VolumeCalls
+from dray.client.waits import WaitCalls
 from dray.client.web import WebCalls
 from dray.convert import PAGE_ITEMS_MAX, to_proto
 from dray.errors import InvalidCompose, ResourceExhausted
@@ -48,6 +50,8 @@ _COMPOSE_EXTRA_TIMEOUT_S: Final = 390.0  # to load files and pull images
 
 class Client(
     AlertCalls,
+    ControlCalls,
+    WaitCalls,
     DnsCalls,
     TakeoverCalls,
     VolumeCalls,

@@ -55,8 +55,6 @@ lazy from dray.deploy.images.image_transfer import send_images
 lazy from dray.deploy.images.published import skip_published_builds
 lazy from dray.deploy.images.transfers import TransferDisplay
 lazy from dray.deploy.local_files import read_mount_source, resolve_local_mounts
-lazy from dray.deploy.overwritten import warn_if_changed_by_others
-lazy from dray.deploy.volume_checks import check_protection
 
 if TYPE_CHECKING:
     from dray.deploy.directories.checkout import CheckoutDirectories
@@ -320,21 +318,6 @@ class Deployment:
         raise RevisionConflict(
             f"others keep deploying project {project.name}; nothing was changed", hint="try again"
         )
-
-    async def check_if_overwritten(self, client: Client, response: ApplyProjectResponse) -> bool:
-        """Return whether others have changed the services since `apply`, and warn if so."""
-        return await warn_if_changed_by_others(
-            client,
-            self._output,
-            self.loaded.project.name,
-            response.services,
-            is_confidential=self.loaded.has_encrypted_variables,
-        )
-
-    async def warn_if_unprotected(self, client: Client, *, wait: bool) -> None:
-        """Warn of volumes that lack the replicas or the failover that the files ask for."""
-        for warning in await check_protection(client, self.loaded.project, wait=wait):
-            self._output.warn(f"warning: {warning}")
 
     async def _send_images(self, client: Client) -> None:
         images, self._unsent_images = self._unsent_images, {}

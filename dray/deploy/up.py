@@ -7,23 +7,15 @@ import io
 import logging
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final, TextIO
 
 from dray.contexts.settings import read_process_environment
 from dray.deploy.deployment import Deployment
 from dray.deploy.result import UpResult
-from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
-from dray.deploy.rollout.releases import describe_releases
-from dray.deploy.waiting import (
-    describe_failure,
-    fetch_log_tails,
-    list_failure_reasons,
-    select_awaited_revisions,
-    wait_with_timeout,
-)
-from dray.errors import DeployFailed, DeployRolledBack, DeployTimedOut, ResourceExhausted
-from dray.views import ClientStep
+from dray.deploy.waiting import check_result, select_timeout_s, wait_for_result
+from dray.errors import ResourceExhausted
+from dray.views import ClientStep, WaitGoal, WaitQuery, WaitResponse, WriteKind
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -33,10 +25,6 @@ if TYPE_CHECKING:
 
 
 _WARNING_PATTERN: Final = re.compile(r"^(?:dray: )?warning: (.*)", re.MULTILINE)
-_ERROR_BY_OUTCOME: Final[Mapping[WaitOutcome, type[DeployFailed]]] = {
-    WaitOutcome.ROLLED_BACK: DeployRolledBack,
-    WaitOutcome.PENDING: DeployTimedOut,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,16 +67,13 @@ async def deploy_project(
     project = deployment.loaded.project.name
     if options.dry_run:
         _check_capacity(project, response)
-    elif wait:
-        await _wait_for_services(client, output, project, response, options.timeout_s)
-        if await deployment.check_if_overwritten(client, response):
-            raise DeployFailed(
-                f"project {project} was changed during the deployment, and differs from its files",
-                hint="deploy again to overwrite that change",
-                context={"project": project},
-            )
-    if not options.dry_run:
-        await deployment.warn_if_unprotected(client, wait=wait)
+    else:
+        query = WaitQuery(project, response.services, response.revision, kind=WriteKind.DEPLOYMENT)
+        if wait:
+            query = replace(query, timeout_s=select_timeout_s(options.timeout_s))
+        else:  # only for its warnings, so it is not retried
+            query = replace(query, goal=WaitGoal.STORED, timeout_s=0.0)
+        await _wait_for_services(client, output, query)
     return UpResult(project, response.revision, response.services, tuple(output.warnings))
 
 
@@ -101,33 +86,12 @@ def _check_capacity(project: str, response: ApplyProjectResponse) -> None:
             )
 
 
-async def _wait_for_services(
-    client: Client,
-    output: _LoggedOutput,
-    project: str,
-    response: ApplyProjectResponse,
-    timeout_s: float,
-) -> None:
-    revisions = select_awaited_revisions(response.services)
-    if not revisions:
-        return
+async def _wait_for_services(client: Client, output: _LoggedOutput, query: WaitQuery) -> None:
+    def show(response: WaitResponse) -> None:
+        output.err.writelines(f"{line}\n" for line in response.progress_lines)
 
-    def show(lines: list[str]) -> None:
-        output.err.writelines(f"{line}\n" for line in lines)
-
-    tracker = RolloutTracker(revisions)
-    outcome = await wait_with_timeout(client, project, tracker, show, timeout_s)
-    if outcome is not WaitOutcome.CONVERGED:
-        blocked = tracker.unconverged_services() or list(revisions)
-        text, commands = describe_failure(outcome, f"{project}/{blocked[0]}", timeout_s)
-        error = _ERROR_BY_OUTCOME.get(outcome, DeployFailed)(
-            "; ".join((text, *list_failure_reasons(tracker, outcome))),
-            hint="; ".join(f"`{command}` {purpose}" for command, purpose in commands.items()),
-            context={"project": project, "service": blocked[0]},
-        )
-        releases = describe_releases(project, response.services, tracker.services)
-        for line in (*await fetch_log_tails(client, project, blocked), *releases):
-            error.add_note(line)
-        raise error
-    for line in tracker.warning_lines():
+    result = await wait_for_result(client, query, show)
+    for line in (*result.warnings, *result.failed_hooks):
         output.warn(line)
+    if query.goal is not WaitGoal.STORED:
+        check_result(query.project, result)

@@ -50,6 +50,8 @@ from .cluster_info import EngineAccess as EngineAccess
 from .cluster_info import GetClusterInfoResponse as GetClusterInfoResponse
 from .compose import ApplyComposeResponse as ApplyComposeResponse
 from .compose import ProjectFile as ProjectFile
+from .controls import ControlServicesResponse as ControlServicesResponse
+from .controls import ServiceAction as ServiceAction
 from .deploy import ClientHost as ClientHost
 from .deploy import ClientStep as ClientStep
 from .deploy import DeployNeed as DeployNeed
@@ -323,6 +325,14 @@ from .usage import SlotUsage as SlotUsage
 from .usage import UsageHistory as UsageHistory
 from .usage import UsageQuery as UsageQuery
 from .usage import UsageSeries as UsageSeries
+from .waits import ServiceProgress as ServiceProgress
+from .waits import WaitGoal as WaitGoal
+from .waits import WaitOutcome as WaitOutcome
+from .waits import WaitPosition as WaitPosition
+from .waits import WaitQuery as WaitQuery
+from .waits import WaitResponse as WaitResponse
+from .waits import WaitResult as WaitResult
+from .waits import WriteKind as WriteKind
 from .watching import ListEventsResponse as ListEventsResponse
 from .watching import ObjectChange as ObjectChange
 from .watching import WatchKind as WatchKind

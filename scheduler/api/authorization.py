@@ -61,6 +61,7 @@ _DETAIL_PATHS: Final = frozenset(
     user.default_limits user.max_limits remove_volumes_except
     host session_ttl_s provider.issuer provider.client_id mappings client_address
     source_project source_volume source_node selection discards_old_data snapshot_id is_recovery
+    action accepts_data_loss
     submission.remove_orphans submission.force_recreate submission.no_compare submission.run
     """.split()  # noqa: SIM905 - a list would take a line for each
 )

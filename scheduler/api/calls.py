@@ -123,7 +123,9 @@ class UnaryEndpoint(Endpoint):
                 )
             return await peers.call_leader(rpc.method, request, rpc.forward_timeout_s, leader)
         except DrayError as error:
-            if error.retryable and rpc.routing is not Routing.LEADER:
+            # During an upgrade the leader may be of the previous release, and lack the call.
+            is_unserved = error.retryable or error.code is ErrorCode.UNIMPLEMENTED
+            if is_unserved and rpc.routing is not Routing.LEADER:
                 return None
             raise
 

@@ -23,6 +23,7 @@ from dray.scheduler.store.core.sealing import NO_SEALER, Sealer
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Store, StoreStatus
 from dray.scheduler.store.mirror import StoreCache
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import ResponseHeader
 from dray.wire_versions import WIRE_MINOR
 
@@ -178,6 +179,17 @@ class StateProvider:
         return ClusterState(
             snapshot, index, environment.leadership.leader_state(), environment.clock.unix_s()
         )
+
+    async def wait_for_change(self, state: ClusterState, timeout_s: float) -> None:
+        """Wait until the stored or the observed state is no longer this one."""
+        mirror, leadership = self._environment.mirror, self._environment.leadership
+        waits = [asyncio.create_task(mirror.wait_changed(state.snapshot.revision))]
+        if state.leader_state is not None:
+            waits.append(asyncio.create_task(leadership.wait_for_state_change(state.leader_state)))  # type: ignore[arg-type]
+        try:
+            await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            await cancel_and_wait(*waits)
 
     async def update_index(self) -> None:
         """Index many changed assignments, and let other tasks run in between.

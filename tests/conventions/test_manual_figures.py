@@ -187,7 +187,7 @@ guides/troubleshooting | exits with 0 within {time_words} | cluster.crash_loops.
 guides/troubleshooting | run for {count} times as long | cluster.crash_loops.STABLE_UPTIME_FACTOR
 guides/troubleshooting | as they did, plus {time} | cluster.crash_loops.STABLE_UPTIME_MARGIN_S
 guides/troubleshooting | s, and for at least {time} | cluster.crash_loops.STABLE_UPTIME_MIN_S
-guides/troubleshooting | after {time_words} in the loop | deploy.rollout.stability.CRASH_LOOP_TIMEOUT_S
+guides/troubleshooting | after {time_words} in the loop | scheduler.features.waits.core.stability.CRASH_LOOP_TIMEOUT_S
 guides/volumes | searches the first {count} entries | node.volumes.inventory.files.ENTRIES_MAX
 guides/volumes | a database, {word} directories deep | node.volumes.inventory.files._DATABASE_DEPTH_MAX
 guides/volumes | the first has run for {time_words} | node.volumes.inventory.inspector._SERVER_START_S
@@ -200,7 +200,7 @@ guides/volumes | first new file within about {word} seconds | node.session.repor
 guides/volumes | the image's files within {time_words} | node.session.reports.VOLUME_REPORT_INTERVAL_S
 guides/volumes | and another {time}. It then | scheduler.planning.reconcile.data.volumes.VOLUME_LOSS_GRACE_S
 guides/volumes | cannot be read within {time} | cluster.changed_files.PREVIEW_TIMEOUT_S
-guides/volumes | cannot determine within {time} | cli.workflows.services.databases._PREVIEW_TIMEOUT_S
+guides/volumes | does not respond within {time} | scheduler.features.controls.feature.LEADER_TIMEOUT_S
 guides/volumes | cannot read the files within {time} | node.volumes.inventory.layers.SCAN_TIMEOUT_S
 concepts/failover | fails or takes over {time} | node.volumes.standing.DATABASE_WAIT_MAX_S
 concepts/failover | new node is lost within {time} | scheduler.features.volumes.rounds.FIRST_ROUND_DELAY_S

@@ -146,8 +146,10 @@ def test_the_examples_deploy_fail_over_and_report_failures(lab_factory, tmp_path
         expect_failure(examples, "project go\n", "compose.yaml:10:", "push the image to a registry")
         for example in examples:
             example.write("exit 1")
-        expect_failure(examples, "web is rolled back")
-        expect_failure(examples, "web is rolled back")  # the same files again are no success
+        expect_failure(examples, "rolled back: the new revision of")
+        expect_failure(
+            examples, "rolled back: the new revision of"
+        )  # the same files again are no success
         for example in examples:
             example.write("sleep 600", FAILING_JOB)
         expect_failure(examples, "job has failed")

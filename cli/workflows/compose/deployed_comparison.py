@@ -10,7 +10,7 @@ import argparse
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from dray.cli.base.targets import get_declared_services
 from dray.errors import DrayError, FailedPrecondition
@@ -19,9 +19,7 @@ if TYPE_CHECKING:
     from dray.cli.base.context import Context
     from dray.compose import Loaded
     from dray.model import ServiceSpec
-    from dray.views import Service
-
-NAMES_SHOWN_MAX: Final = 10
+    from dray.views import Service, ServiceSelection
 
 
 def load_local_project(
@@ -81,23 +79,14 @@ async def load_if_different(
     return await asyncio.to_thread(load_local_project, args, context, project)
 
 
-def list_unselected(local: Loaded | None, deployed: Iterable[ServiceSpec]) -> list[ServiceSpec]:
-    """Return the deployed services that are orphans, or in no active profile."""
-    if local is None:
-        return []
-    selected = {service.name for service in local.project.services}
-    return [spec for spec in deployed if spec.name not in selected and spec.dray.run is None]
-
-
 def drop_unselected(
     args: argparse.Namespace, local: Loaded | None, services: Mapping[str, Service]
 ) -> dict[str, Service]:
     """Return the services, but without names only those that the file selects."""
     if not local or args.services or includes_orphans(args, local):
         return dict(services)
-    specs = [service.record.spec for service in services.values()]
-    dropped = {spec.name for spec in list_unselected(local, specs)}
-    return {name: service for name, service in services.items() if name not in dropped}
+    selected = {service.name for service in local.project.services}
+    return {n: item for n, item in services.items() if n in selected or item.record.spec.dray.run}
 
 
 def includes_orphans(args: argparse.Namespace, local: Loaded) -> bool:
@@ -109,22 +98,38 @@ def includes_orphans(args: argparse.Namespace, local: Loaded) -> bool:
     )
 
 
-def list_spared(
-    args: argparse.Namespace, local: Loaded, deployed: Iterable[ServiceSpec]
-) -> list[ServiceSpec]:
-    """Return the services that `docker compose down` would leave alone."""
-    unselected = list_unselected(local, deployed)
-    if includes_orphans(args, local):
-        return [spec for spec in unselected if spec.name in local.declared_services]
-    return unselected
+async def read_selection(
+    args: argparse.Namespace, context: Context, project: str
+) -> tuple[ServiceSelection | None, bool]:
+    """Return the services of the project's file, if any is used, and `includes_orphans`."""
+    import asyncio
+
+    from dray.views import ServiceSelection
+
+    declared = get_declared_services(args)
+    is_plain = not any(item.get("profiles") or item.get("pre_start") for item in declared.values())
+    # Converting the file takes a fifth of a command's start.
+    if declared and is_plain and "remove_orphans" not in args:
+        return ServiceSelection(tuple(declared)), False
+    local = await asyncio.to_thread(load_local_project, args, context, project)
+    return (build_selection(local), includes_orphans(args, local)) if local else (None, False)
 
 
-def note_unselected(context: Context, project: str, unselected: Iterable[ServiceSpec]) -> None:
-    """Name the services that a command leaves as they are, since the file does not select them."""
-    from dray.views.text import join_truncated
+def build_selection(local: Loaded) -> ServiceSelection:
+    """Return the services of a file, and the volumes of the active ones."""
+    from dray.views import ServiceSelection
 
-    if names := sorted(spec.name for spec in unselected):
-        context.warn(
-            "note: orphans and services of inactive profiles stay as they are: "
-            f"{join_truncated(names, NAMES_SHOWN_MAX)}; `-p {project}` without -f includes them"
-        )
+    active = {service.name for service in local.project.services}
+    return ServiceSelection(
+        tuple(sorted(active)),
+        tuple(sorted(list_volume_keys(local.project.services))),
+        tuple(sorted(local.declared_services - active)),
+    )
+
+
+def list_volume_keys(services: Iterable[ServiceSpec]) -> set[str]:
+    """Return the named volumes that services mount."""
+    from dray.model import MountKind
+
+    mounts = (mount for spec in services for mount in spec.task.container.mounts)
+    return {mount.source for mount in mounts if mount.kind is MountKind.VOLUME and mount.source}

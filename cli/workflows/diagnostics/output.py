@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, TextIO
 
 from dray.cli.base.render import terminal_width
 from dray.cli.views.diagnosis import format_problem
-from dray.errors import DrayError
 from dray.utils.terminal_text import get_raw_stream
 from dray.views import NextAction, Problem, Verdict
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
-    from dray.client import Client
 
 _STYLE_BY_VERDICT: Final = {Verdict.HEALTHY: "1;32", Verdict.FAILING: "1;31"}
 _OTHER_STYLE: Final = "1;33"
@@ -34,21 +30,6 @@ def print_lines(
     context.out.writelines(f"{line}\n" for line in lines)
 
 
-async def fetch_failures(client: Client, project: str, services: Sequence[str]) -> list[Problem]:
-    """Return the main problem of the first services."""
-    from dray.deploy.waiting import FETCH_TIMEOUT_S, LOG_TAIL_LINES, SERVICES_SHOWN_MAX
-
-    async def fetch(service: str) -> Sequence[Problem]:
-        with contextlib.suppress(DrayError, TimeoutError):  # the failure itself is reported anyway
-            async with asyncio.timeout(FETCH_TIMEOUT_S):
-                reply = await client.explain_service(project, service, LOG_TAIL_LINES)
-                return reply.diagnosis.problems[:1] if reply.diagnosis else ()
-        return ()
-
-    replies = await asyncio.gather(*map(fetch, services[:SERVICES_SHOWN_MAX]))
-    return [problem for problems in replies for problem in problems]
-
-
 def print_failures(
     context: Context,
     problems: Sequence[Problem],
@@ -62,7 +43,6 @@ def print_failures(
         commands: What else helps, with its purpose; they are added to the first problem.
         is_first_named: The line before has said what is wrong with the first one.
     """
-    problems = [_drop_repeated_cause(problem) for problem in problems]
     known = {action.command for action in problems[0].actions}
     more = (
         NextAction(command=text, purpose=commands[text]) for text in commands if text not in known
@@ -72,19 +52,6 @@ def print_failures(
     lines = format_problem(first, now_s, width, with_headline=not is_first_named)
     lines += (line for problem in problems[1:] for line in format_problem(problem, now_s, width))
     context.err.writelines(f"{line}\n" for line in lines)
-
-
-def _drop_repeated_cause(problem: Problem) -> Problem:
-    """Return a problem whose output has its error once; each restart has printed it again."""
-    from dray.deploy.rollout.status_lines import strip_volatile
-
-    cause, keys = strip_volatile(problem.cause), list(map(strip_volatile, problem.log_lines))
-    lines = (
-        line
-        for index, (line, key) in enumerate(zip(problem.log_lines, keys, strict=True))
-        if not (key and key in cause and key in keys[index + 1 :])
-    )
-    return replace(problem, log_lines=tuple(lines))
 
 
 def _find_width(context: Context, stream: TextIO) -> int:

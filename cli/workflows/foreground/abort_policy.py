@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from dray.deploy.rollout.exits import STOPPED_EXIT_CODE, ContainerExit
+from dray.cluster.exits import STOPPED_EXIT_CODE, ContainerExit
 
 
 @dataclass(frozen=True, slots=True)

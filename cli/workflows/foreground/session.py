@@ -21,12 +21,22 @@ from dray.cli.workflows.foreground.exit_mode_overrides import adapt_project
 from dray.cli.workflows.foreground.output import LogPrinter
 from dray.cli.workflows.services.stop import stop_services
 from dray.cli.workflows.wait.exited import ExitPoller, fetch_tasks
-from dray.deploy.rollout.exits import ContainerExit, has_ended
-from dray.deploy.waiting import select_awaited_revisions
+from dray.cluster.exits import ContainerExit, has_ended
+from dray.deploy.waiting import check_result, wait_for_result
 from dray.errors import DeployTimedOut, FailedPrecondition
 from dray.machine.systemd_state import is_shutting_down
 from dray.model import JOB_KINDS
-from dray.views import LogQuery, RolloutState, ServiceChange, SlotState, Task
+from dray.views import (
+    ChangeKind,
+    LogQuery,
+    RolloutState,
+    ServiceChange,
+    SlotState,
+    Task,
+    WaitGoal,
+    WaitOutcome,
+    WaitQuery,
+)
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -56,6 +66,7 @@ class Foreground:
         self._logs = LogPrinter(client, context, LogQuery(self._project, attached), formatter)
         self._earlier: Sequence[Task] = ()
         self._exits: list[ContainerExit] = []
+        self._changes: dict[str, ServiceChange] = {}
 
     async def prepare(self) -> None:
         """Note the output and exits so far."""
@@ -77,7 +88,9 @@ class Foreground:
     async def follow(self, changes: Sequence[ServiceChange]) -> int:
         """Print the logs until the end, and return the command's exit code."""
         policy, warn = self._policy, self._context.warn
-        revisions = select_awaited_revisions(changes)
+        others = (ChangeKind.REMOVED, ChangeKind.KEPT)
+        self._changes = {c.service: c for c in changes if c.kind not in others}
+        revisions = {name: change.revision for name, change in self._changes.items()}
         poller = ExitPoller(self._client, self._project, revisions, self._earlier)
         async with self._logs.follow():
             with _catch_signals() as interrupted:
@@ -123,6 +136,7 @@ class Foreground:
         deadline_s, unstarted = clock.monotonic_s() + self._args.timeout, set(monitored)
         while True:
             exits = await poller.poll()
+            await self._check_not_replaced(poller)
             self._exits += exits
             for ended in exits:
                 is_exempt = self._policy.on_exit and not self._policy.find_cause([ended])
@@ -140,6 +154,19 @@ class Foreground:
                     f"{target} has not started after {self._args.timeout:g} s",
                     hint=f"see `dray explain {target}`, or raise --wait-timeout",
                 )
+
+    async def _check_not_replaced(self, poller: ExitPoller) -> None:
+        """Raise `DeployFailed` if an exit of another release could decide the exit status."""
+        if not (self._policy.on_exit or self._policy.on_failure):
+            return
+        for name, service in poller.services.items():
+            change, revision = self._changes[name], service.record.revision
+            if revision > change.revision and not service.record.spec.is_stopped:
+                query = WaitQuery(self._project, (change,), goal=WaitGoal.STORED)
+                result = await wait_for_result(self._client, query)
+                if result.outcome is WaitOutcome.REPLACED:
+                    check_result(self._project, result)
+                self._changes[name] = replace(change, revision=revision)
 
     async def _stop_services(self, poller: ExitPoller) -> int:
         """Stop the named services, or all. Exited containers stay, for `ps -a` and `cp`."""

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.ingress.proxy_options import choose_default_image
-from dray.cli.workflows.wait.converged import wait_and_report_outcome
 from dray.cluster.ingress import NODE_LABEL, ON_DEMAND, PROXY, Acme, proxy_project
-from dray.deploy.rollout.progress import RolloutTracker
-from dray.deploy.waiting import select_awaited_revisions
 from dray.errors import AlreadyExists, PermissionDenied
+from dray.views import WaitQuery
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -31,8 +28,8 @@ async def is_awaiting_host_name(client: Client) -> bool:
         return False
 
 
-async def start_proxies(client: Client, context: Context) -> RolloutTracker | None:
-    """Start the proxies with their defaults; return their progress, or None if none start."""
+async def start_proxies(client: Client, context: Context) -> WaitQuery | None:
+    """Start the proxies with their defaults; return what to wait for, or None if none start."""
     image = await choose_default_image(client, context.warn)
     if not await is_awaiting_host_name(client):  # an admin has decided during the deployment
         return None
@@ -46,14 +43,7 @@ async def start_proxies(client: Client, context: Context) -> RolloutTracker | No
         return None
     print("enabling ingress: each node runs a proxy on ports 80 and 443", file=context.err)
     await clear_on_demand_label(client)
-    return RolloutTracker(select_awaited_revisions(reply.services))
-
-
-async def wait_for_proxies(
-    client: Client, context: Context, progress: RolloutTracker, timeout_s: float
-) -> ExitCode:
-    """Wait until the proxies that `start_proxies` has started run."""
-    return await wait_and_report_outcome(client, context, PROXY.project, progress, timeout_s)
+    return WaitQuery(PROXY.project, reply.services, reply.revision)
 
 
 async def clear_on_demand_label(client: Client) -> bool:

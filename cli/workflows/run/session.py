@@ -12,7 +12,7 @@ from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.attach import AttachedTerminal, terminal_size
 from dray.cli.workflows.logs.job_output import JobRunFollower
 from dray.cli.workflows.run.wait_for_state import wait_for_end, wait_for_state
-from dray.deploy.rollout.exits import STOPPED_EXIT_CODE
+from dray.cluster.exits import STOPPED_EXIT_CODE
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import JOB_KINDS, AttemptState, Hook
 from dray.utils.timeouts import cancel_and_wait

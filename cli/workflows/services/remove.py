@@ -1,73 +1,46 @@
-"""Removes services from a deployed project."""
+"""Waits until removed services are gone."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.exit_status import ExitCode
-from dray.errors import NotFound
+lazy from dray.cli.workflows.wait.converged import wait_and_report
+lazy from dray.views import WaitGoal, WaitOutcome, WaitQuery
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
-    from dray.client import Client, Write
+    from dray.client import Client
+    from dray.views import ControlServicesResponse, WaitResult
 
 LOCAL_REMOVAL_TIMEOUT_S: Final = 15.0
 _POLL_INTERVAL_S: Final = 0.1
 
 
-async def remove_services(
-    client: Client, project: str, services: Sequence[str], write: Write | None = None
-) -> None:
-    """Remove some services of a project; the rest of it stays.
-
-    Raises:
-        DrayError: There is none of that name.
-    """
-    from dray.client import Write
-    from dray.model import ProjectSpec
-
-    write = write or Write()
-    listed = (await client.list_services(project)).services
-    runs_by_service = {service.record.spec.name: service.record.spec.dray.run for service in listed}
-    if missing := [name for name in services if name not in runs_by_service]:
-        raise NotFound(f"there is no service {project}/{missing[0]}", hint="see `dray ps`")
-    for name in services:
-        if runs_by_service[name] is not None:  # a one-off run is removed when it stops
-            await client.stop_run(project, name, write)
-    if removed := [f"services.{name}" for name in services if runs_by_service[name] is None]:
-        await client.apply_project(ProjectSpec(project), write, is_partial=True, removed=removed)
-
-
-async def remove_services_and_wait(
+async def wait_for_removal(
     client: Client,
     context: Context,
     project: str,
-    services: list[str],
-    write: Write | None = None,
-    *,
+    reply: ControlServicesResponse,
     timeout_s: float | None,
-) -> ExitCode:
-    """Remove some services, and wait until their tasks have ended; without a timeout, do not."""
-    import asyncio
-
-    from dray.cli.terminal.status_line import StatusLine
-    from dray.deploy.removed import wait_until_tasks_gone
-
-    await remove_services(client, project, services, write)
-    names = ", ".join(f"{project}/{name}" for name in services)
+) -> WaitResult | None:
+    """Wait until the tasks of removed services have ended; without a timeout, do not."""
+    changes = (*reply.services, *reply.awaited)
+    names = ", ".join(f"{project}/{change.service}" for change in changes)
     if timeout_s is None:
         print(f"{names}: stopping", file=context.out)
-        return ExitCode.CONVERGED
-    try:
-        async with asyncio.timeout(timeout_s):
-            with StatusLine(context.err) as line:
-                await wait_until_tasks_gone(client, project, services, line.show)
-    except TimeoutError:
-        context.warn(f"{names}: still being removed after {timeout_s:g} s")
-        return ExitCode.TIMED_OUT
-    print(f"{names}: removed", file=context.out)
-    return ExitCode.CONVERGED
+        return None
+    query = WaitQuery(project, changes, reply.revision, WaitGoal.REMOVED, timeout_s=timeout_s)
+    result = await wait_and_report(client, context, query)
+    if is_removed(result):
+        print(f"{names}: removed", file=context.out)
+    return result
+
+
+def is_removed(result: WaitResult) -> bool:
+    """Return whether the cluster has forgotten the tasks, even if their end was not clean."""
+    clean = (WaitOutcome.CONVERGED, WaitOutcome.HOOK_FAILED, WaitOutcome.UNCONFIRMED)
+    return result.outcome in clean
 
 
 async def wait_for_local_removal(context: Context, project: str, services: Sequence[str]) -> None:

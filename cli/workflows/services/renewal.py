@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from dray.cli.terminal.status_line import StatusLine
+from dray.cli.terminal.progress import progress_display
 from dray.cli.workflows.services.selection import fetch_services
 from dray.cli.workflows.storage.service_data import find_owner, find_volumes, remove_volumes
 from dray.client import Write
-from dray.deploy.removed import wait_until_tasks_gone
+from dray.deploy.waiting import name_services, wait_for_result
 from dray.errors import DeployTimedOut, DrayError, FailedPrecondition
+from dray.views import ChangeKind, WaitGoal, WaitOutcome, WaitQuery
 
 if TYPE_CHECKING:
     import argparse
@@ -43,14 +43,15 @@ async def discard_anonymous_volumes(
     if owners:
         context.warn(f"stopping {', '.join(owners)} to renew the anonymous volumes")
         write = Write(stop_grace_s=args.stop_timeout)
-        await client.scale_services(project, dict.fromkeys(owners, 0), write, is_stop=True)
-        try:
-            async with asyncio.timeout(args.timeout):
-                with StatusLine(context.err) as line:
-                    await wait_until_tasks_gone(client, project, owners, line.show)
-        except TimeoutError:
-            text = f"{', '.join(owners)}: still stopping after {args.timeout:g} s"
-            raise DeployTimedOut(text, hint="repeat the command") from None
+        reply = await client.scale_services(project, dict.fromkeys(owners, 0), write, is_stop=True)
+        changes = name_services(owners, ChangeKind.REMOVED)  # only their containers must go
+        query = WaitQuery(project, changes, reply.revision, WaitGoal.STOPPED, None, args.timeout)
+        with progress_display(context) as show:
+            result = await wait_for_result(client, query, show)
+        if result.outcome is WaitOutcome.TIMED_OUT:
+            raise DeployTimedOut(result.message, hint="repeat the command")
+        for line in filter(None, dict.fromkeys((*result.failed_hooks, result.message))):
+            context.warn(line)
     try:
         await remove_volumes(client, context, volumes)
     except DrayError:  # nothing will be deployed, so the services must not stay down

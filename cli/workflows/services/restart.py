@@ -3,56 +3,51 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dray.cli.workflows.services.databases import confirm_deleted_databases
+from dray.cli.workflows.services.selection import fetch_services
 from dray.errors import DrayError
 from dray.model import ProjectSpec, ServiceSpec
+from dray.views import ControlServicesResponse
 lazy from dray.deploy.images.previous_images import keep_images
 lazy from dray.deploy.images.rebuilt_tags import find_rebuilds
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
+    from dray.cli.workflows.services.control import ServiceControl
     from dray.client import Client, Write
-    from dray.views import ApplyProjectResponse, Service, ServiceChange
+    from dray.views import ApplyProjectResponse
 
 
-async def write_restart(
-    client: Client,
-    context: Context,
-    args: argparse.Namespace,
-    project: str,
-    deployed: Mapping[str, Service],
-    names: Sequence[str],
-    write: Write,
-) -> tuple[dict[str, ServiceChange], int]:
-    """Restart the named services, or all; return the changes, and the project's revision."""
-    specs = [
-        service.record.spec
-        for name, service in deployed.items()
-        if (name in names or not names) and service.record.spec.dray.run is None
-    ]
+async def write_restart(control: ServiceControl, write: Write) -> ControlServicesResponse:
+    """Restart the services, and return all that has changed."""
+    client, context, project = control.client, control.context, control.project
+    deployed = await fetch_services(client, project)
+    specs = [s.record.spec for n, s in deployed.items() if n in control.names or not control.names]
+    if all(spec.keeps_containers and not _has_files(spec) for spec in specs):
+        return await control.send(write)
+    preview = await control.send(replace(write, dry_run=True))
+    restarted = {change.service for change in preview.services}
+    specs = [spec for spec in specs if spec.name in restarted]
     if replaced := [spec for spec in specs if not spec.keeps_containers]:
-        await confirm_deleted_databases(client, args, context, project, replaced)
         write = await _keep_running_images(client, context, project, replaced, write)
-    changes: dict[str, ServiceChange] = {}
-    skip_dependents = args.no_deps
-    if any(spec.task.container.configs or spec.task.container.secrets for spec in specs) and (
-        sent := await _send_edits(client, context, args, project, specs, write)
+    if not any(map(_has_files, specs)) or not (
+        sent := await _send_edits(client, context, control.args, project, specs, write)
     ):
-        # That has restarted the services with those files, but started none that is stopped.
-        changes = {c.service: c for c in sent.services if c.revision != c.old_revision}
-        whole = await client.restart_services(
-            project, names, replace(write, dry_run=True), skip_dependents=skip_dependents
-        )
-        done = {name for name in changes if not deployed[name].record.stopped_replicas}
-        names, skip_dependents = [c.service for c in whole.services if c.service not in done], True
-        if not names:
-            return changes, sent.revision
-    reply = await client.restart_services(project, names, write, skip_dependents=skip_dependents)
-    return changes | {change.service: change for change in reply.services}, reply.revision
+        return await control.send(write)
+    # That has restarted the services with those files, but started none that is stopped.
+    changes = {c.service: c for c in sent.services if c.revision != c.old_revision}
+    done = {name for name in changes if not deployed[name].record.stopped_replicas}
+    control.names, control.skip_dependents = sorted(restarted - done), True
+    last = await control.send(write) if control.names else sent
+    changes |= {c.service: c for c in last.services if c.revision != c.old_revision}
+    return ControlServicesResponse(revision=last.revision, services=tuple(changes.values()))
+
+
+def _has_files(spec: ServiceSpec) -> bool:
+    return bool(spec.task.container.configs or spec.task.container.secrets)
 
 
 async def _send_edits(

@@ -1,4 +1,4 @@
-"""Selects the services that `stop`, `start`, `restart` and `scale` act on."""
+"""Selects the deployed services that `scale`, `pause`, `rm` and the listings act on."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from dray.errors import NotFound
 
 if TYPE_CHECKING:
-    from dray.cli.base.context import Context
     from dray.client import Client
     from dray.compose import Loaded
     from dray.model import ServiceSpec
@@ -67,19 +66,3 @@ def list_pre_start_steps(specs: Iterable[ServiceSpec]) -> set[str]:
     from dray.names import pre_start_name
 
     return {pre_start_name(s.name, n + 1) for s in specs for n in range(len(s.depends_on))}
-
-
-def note_discarded_files(context: Context, specs: Iterable[ServiceSpec]) -> None:
-    """Say so if containers that can have files of their own do not start again."""
-    from dray.model import JOB_KINDS
-
-    if names := ", ".join(
-        spec.name
-        for spec in specs
-        if not (spec.keeps_containers or spec.is_stopped or spec.task.container.security.read_only)
-        and spec.mode.kind not in JOB_KINDS
-    ):
-        context.warn(
-            "note: new containers have only the files in their mounts, "
-            f"and x-dray.on_restart is replace for {names}"
-        )

@@ -13,7 +13,7 @@ from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.storage.first_backups import secure_backup
 from dray.client import Client
 from dray.clock import Clock, SystemClock
-from dray.deploy.volume_checks import describe_gap, lacks_only_a_node
+from dray.cluster.protection_gaps import describe_gap, lacks_only_a_node
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.model import ONLY_BY_HAND
 from dray.utils.polling import poll

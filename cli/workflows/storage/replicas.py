@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import DEFAULT_WAIT_TIMEOUT
 from dray.cli.base.connection import open_client, print_warnings
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
@@ -18,9 +17,9 @@ from dray.cli.views.volume_replicas import format_loss
 from dray.cli.workflows.diagnostics.changed_files import list_volume_warnings
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
 from dray.cli.workflows.storage.inventory import fetch_inventory, fetch_replicated_volumes
-from dray.cli.workflows.wait.converged import wait_and_report_outcome
+from dray.cli.workflows.wait.converged import find_exit_code, wait_and_report
 from dray.client import Client, Write
-from dray.deploy.rollout.progress import RolloutTracker
+from dray.deploy.waiting import name_services
 from dray.errors import (
     DrayError,
     ErrorCode,
@@ -30,7 +29,7 @@ from dray.errors import (
     Unavailable,
     UsageError,
 )
-from dray.units import parse_duration
+from dray.views import ChangeKind, WaitQuery, WriteKind
 
 if TYPE_CHECKING:
     from dray.views import (
@@ -219,9 +218,10 @@ async def wait_for_services(
     if not services:
         return ExitCode.CONVERGED
     context.out.flush()
-    progress = RolloutTracker(dict.fromkeys(services, 0), is_scaling=True)
-    timeout_s = parse_duration(DEFAULT_WAIT_TIMEOUT)
-    return await wait_and_report_outcome(client, context, project, progress, timeout_s)
+    query = WaitQuery(
+        project, name_services(services, ChangeKind.UNCHANGED), kind=WriteKind.SCALING
+    )
+    return find_exit_code(await wait_and_report(client, context, query))
 
 
 async def _promote(

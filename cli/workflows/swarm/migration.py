@@ -7,7 +7,6 @@ its progress. Until a step's services run on dray, the Swarm keeps running them,
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -23,13 +22,12 @@ from dray.cli.workflows.swarm.core.plan import (
 from dray.cli.workflows.swarm.output_directory import freeze_stack_files, load_stack
 from dray.client import Write
 from dray.compose import Loaded
-from dray.deploy.removed import wait_until_project_gone
-from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
-from dray.deploy.waiting import select_awaited_revisions, wait_for_outcome
+from dray.deploy.waiting import check_result, name_services, wait_for_result
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound
 from dray.images import registry_of
 from dray.model import ProjectSpec, PublishMode
 from dray.utils.polling import poll
+from dray.views import ChangeKind, ServiceAction, WaitGoal, WaitOutcome, WaitQuery, WaitResponse
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -221,51 +219,39 @@ class Migrator:
         applied = []
         for project in projects:
             reply = await self._client.apply_project(project, registry_credentials=credentials)
-            wanted = select_awaited_revisions(reply.services)
-            applied.append((project.name, RolloutTracker(wanted, ignores_ports=ignores_ports)))
-        running_since_s = 0.0
-        for name, progress in applied:
-            project_awaited = {service for project, service in awaited if project == name}
-            running_since_s = max(
-                running_since_s, await self._wait_until_converged(name, progress, project_awaited)
+            query = WaitQuery(
+                project.name, reply.services, reply.revision, timeout_s=self._timeout_s
             )
+            applied.append(dataclasses.replace(query, ignores_ports=ignores_ports))
+        running_since_s = 0.0
+        for query in applied:
+            names = {service for project, service in awaited if project == query.project}
+            running_since_s = max(running_since_s, await self._wait_until_converged(query, names))
         return running_since_s
 
-    async def _wait_until_converged(
-        self, project: str, progress: RolloutTracker, awaited: set[str]
-    ) -> float:
+    async def _wait_until_converged(self, query: WaitQuery, awaited: set[str]) -> float:
         """Wait for one project; return when all of the awaited services first ran."""
         from dray.cli.terminal.progress import progress_display
 
-        ran_s = 0.0
+        ran_s, is_running = 0.0, dict[str, bool]()
 
-        def note(lines: list[str]) -> None:
+        def note(response: WaitResponse) -> None:
             nonlocal ran_s
-            show(lines)
-            watched = [
-                service_progress
-                for service_progress in progress.service_progress()
-                if service_progress.service in awaited
-            ]
-            if (
-                watched
-                and not ran_s
-                and all(0 < standing.desired_slots <= standing.ready_slots for standing in watched)
-            ):
+            show(response)
+            for row in (row for row in response.services if row.service in awaited):
+                is_running[row.service] = 0 < row.desired_slots <= row.ready_slots
+            if is_running and not ran_s and all(is_running.values()):
                 ran_s = self._clock.monotonic_s()
 
-        try:
-            async with asyncio.timeout(self._timeout_s):
-                with progress_display(self._context, progress) as show:
-                    outcome = await wait_for_outcome(self._client, project, progress, note)
-        except TimeoutError:
-            reason = "; ".join(progress.problem_lines())
+        with progress_display(self._context) as show:
+            result = await wait_for_result(self._client, query, note)
+        reason = "; ".join(result.reasons) or result.message
+        if result.outcome is WaitOutcome.TIMED_OUT:
             raise DeadlineExceeded(
-                f"{project} is still not running after {self._timeout_s:g} s: {reason}"
-            ) from None
-        if outcome is not WaitOutcome.CONVERGED:
-            reason = "; ".join((*progress.rollout_failure_messages(), *progress.problem_lines()))
-            raise FailedPrecondition(f"{project} is not running: {reason}")
+                f"{query.project} is still not running after {self._timeout_s:g} s: {reason}"
+            )
+        if result.outcome is not WaitOutcome.CONVERGED:
+            raise FailedPrecondition(f"{query.project} is not running: {reason}")
         return ran_s
 
     async def _wait_until_ports_published(self, projects: Iterable[ProjectSpec]) -> None:
@@ -314,18 +300,22 @@ class Migrator:
         stack_names = {service.name for service in stack.services}
         deployed = (await self._client.list_services(stack.project)).services
         names = {service.record.spec.name for service in deployed}
+        query = WaitQuery(stack.project, goal=WaitGoal.REMOVED, timeout_s=self._timeout_s)
         if names <= stack_names:
-            with contextlib.suppress(NotFound):
-                await self._client.remove_project(stack.project)
-                await wait_until_project_gone(self._client, stack.project)
+            try:
+                header = (await self._client.remove_project(stack.project)).header
+            except NotFound:
+                return
+        elif gone := sorted(names & stack_names):
+            removal = self._client.control_services(stack.project, ServiceAction.REMOVE, gone)
+            header = (await removal).header
+            query = dataclasses.replace(query, changes=name_services(gone, ChangeKind.REMOVED))
+        else:
             return
-        gone = sorted(names & stack_names)
-        removed = [f"services.{name}" for name in gone]
-        await self._client.apply_project(
-            ProjectSpec(stack.project), is_partial=True, removed=removed
-        )
-        while (await self._client.list_tasks(stack.project, gone)).tasks:
-            await self._clock.sleep(_POLL_INTERVAL_S)
+        query = dataclasses.replace(query, revision=header.store_revision)
+        result = await wait_for_result(self._client, query)
+        if result.outcome is not WaitOutcome.HOOK_FAILED:  # such a container has stopped too
+            check_result(stack.project, result)
 
 
 def _with_port_takeover(projects: Iterable[ProjectSpec], *modes: PublishMode) -> list[ProjectSpec]:

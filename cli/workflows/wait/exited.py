@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.deploy.rollout.exits import ContainerExit, ExitTracker, has_ended
+from dray.cluster.exits import ContainerExit, ExitTracker, has_ended
 from dray.errors import FailedPrecondition, NotFound, Unavailable
 from dray.model import DependencyCondition
 from dray.utils.polling import poll

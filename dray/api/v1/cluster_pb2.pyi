@@ -356,6 +356,198 @@ REBALANCE_GOAL_COMPACT: RebalanceGoal.ValueType  # 2
 """Empty as many nodes as possible."""
 Global___RebalanceGoal: _TypeAlias = RebalanceGoal  # noqa: Y015
 
+class _WaitGoal:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _WaitGoalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WaitGoal.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    WAIT_GOAL_UNSPECIFIED: _WaitGoal.ValueType  # 0
+    """The same as `WAIT_GOAL_CONVERGED`."""
+    WAIT_GOAL_CONVERGED: _WaitGoal.ValueType  # 1
+    """The services have converged, and the containers of removed ones are gone."""
+    WAIT_GOAL_STARTED: _WaitGoal.ValueType  # 2
+    """As in `docker compose up -d`: the containers have started. A rolling update must still end."""
+    WAIT_GOAL_HEALTHY: _WaitGoal.ValueType  # 3
+    """As in `docker compose up --wait`: the services have converged, and none has been unhealthy."""
+    WAIT_GOAL_STOPPED: _WaitGoal.ValueType  # 4
+    """The services are stopped or removed, and their nodes have confirmed it."""
+    WAIT_GOAL_REMOVED: _WaitGoal.ValueType  # 5
+    """The services are removed; if none is named, the project is."""
+    WAIT_GOAL_STORED: _WaitGoal.ValueType  # 6
+    """No later write has undone this one. The result comes at once, also without a leader."""
+
+class WaitGoal(_WaitGoal, metaclass=_WaitGoalEnumTypeWrapper):
+    """python module: dray.views.waits
+    Defines the API messages of waiting for the result of a write.
+
+    What a wait is for.
+    """
+
+WAIT_GOAL_UNSPECIFIED: WaitGoal.ValueType  # 0
+"""The same as `WAIT_GOAL_CONVERGED`."""
+WAIT_GOAL_CONVERGED: WaitGoal.ValueType  # 1
+"""The services have converged, and the containers of removed ones are gone."""
+WAIT_GOAL_STARTED: WaitGoal.ValueType  # 2
+"""As in `docker compose up -d`: the containers have started. A rolling update must still end."""
+WAIT_GOAL_HEALTHY: WaitGoal.ValueType  # 3
+"""As in `docker compose up --wait`: the services have converged, and none has been unhealthy."""
+WAIT_GOAL_STOPPED: WaitGoal.ValueType  # 4
+"""The services are stopped or removed, and their nodes have confirmed it."""
+WAIT_GOAL_REMOVED: WaitGoal.ValueType  # 5
+"""The services are removed; if none is named, the project is."""
+WAIT_GOAL_STORED: WaitGoal.ValueType  # 6
+"""No later write has undone this one. The result comes at once, also without a leader."""
+Global___WaitGoal: _TypeAlias = WaitGoal  # noqa: Y015
+
+class _WriteKind:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _WriteKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WriteKind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    WRITE_KIND_UNSPECIFIED: _WriteKind.ValueType  # 0
+    """Any other write."""
+    WRITE_KIND_DEPLOYMENT: _WriteKind.ValueType  # 1
+    """A deployment: tasks must run on suitable nodes, and the result has addresses and releases."""
+    WRITE_KIND_CREATION: _WriteKind.ValueType  # 2
+    """A deployment of stopped services, whose containers the nodes must have created."""
+    WRITE_KIND_SCALING: _WriteKind.ValueType  # 3
+    """A change of replica counts: after an earlier rollback, the restored revision counts."""
+    WRITE_KIND_RESTART: _WriteKind.ValueType  # 4
+    """A restart: as in a stop or a removal, a failed `pre_stop` hook is a failure."""
+    WRITE_KIND_PROMOTION: _WriteKind.ValueType  # 5
+    """A promotion: an update that waits for one has not converged."""
+
+class WriteKind(_WriteKind, metaclass=_WriteKindEnumTypeWrapper):
+    """The kind of write that a wait follows, where it changes what counts as a success."""
+
+WRITE_KIND_UNSPECIFIED: WriteKind.ValueType  # 0
+"""Any other write."""
+WRITE_KIND_DEPLOYMENT: WriteKind.ValueType  # 1
+"""A deployment: tasks must run on suitable nodes, and the result has addresses and releases."""
+WRITE_KIND_CREATION: WriteKind.ValueType  # 2
+"""A deployment of stopped services, whose containers the nodes must have created."""
+WRITE_KIND_SCALING: WriteKind.ValueType  # 3
+"""A change of replica counts: after an earlier rollback, the restored revision counts."""
+WRITE_KIND_RESTART: WriteKind.ValueType  # 4
+"""A restart: as in a stop or a removal, a failed `pre_stop` hook is a failure."""
+WRITE_KIND_PROMOTION: WriteKind.ValueType  # 5
+"""A promotion: an update that waits for one has not converged."""
+Global___WriteKind: _TypeAlias = WriteKind  # noqa: Y015
+
+class _WaitOutcome:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _WaitOutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WaitOutcome.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    WAIT_OUTCOME_UNSPECIFIED: _WaitOutcome.ValueType  # 0
+    """Refused."""
+    WAIT_OUTCOME_PENDING: _WaitOutcome.ValueType  # 1
+    """The service has no result yet. No wait ends with this."""
+    WAIT_OUTCOME_CONVERGED: _WaitOutcome.ValueType  # 2
+    """The goal was reached. Every outcome below is a failure."""
+    WAIT_OUTCOME_ROLLED_BACK: _WaitOutcome.ValueType  # 3
+    """An update has failed, and the previous revision runs again."""
+    WAIT_OUTCOME_PAUSED: _WaitOutcome.ValueType  # 4
+    """An update has stopped after failures, and waits for an operator."""
+    WAIT_OUTCOME_FAILED: _WaitOutcome.ValueType  # 5
+    """A job or a container has failed, and is not run again."""
+    WAIT_OUTCOME_CRASH_LOOP: _WaitOutcome.ValueType  # 6
+    """A service has kept crashing for as long as it is waited for."""
+    WAIT_OUTCOME_BLOCKED: _WaitOutcome.ValueType  # 7
+    """A service cannot converge until a user fixes its port, route, placement or dependency."""
+    WAIT_OUTCOME_CRASHED: _WaitOutcome.ValueType  # 8
+    """A new release has crashed after its update had completed."""
+    WAIT_OUTCOME_NOT_READY: _WaitOutcome.ValueType  # 9
+    """A container is unhealthy or has failed, and the goal allows no retry."""
+    WAIT_OUTCOME_TIMED_OUT: _WaitOutcome.ValueType  # 10
+    """The time is over; the cluster continues."""
+    WAIT_OUTCOME_REPLACED: _WaitOutcome.ValueType  # 11
+    """A later write has given a service other content, or has started one that was to stop."""
+    WAIT_OUTCOME_STOPPED: _WaitOutcome.ValueType  # 12
+    """A later write has stopped a service that was to run."""
+    WAIT_OUTCOME_REMOVED: _WaitOutcome.ValueType  # 13
+    """A later write has removed the project or a service."""
+    WAIT_OUTCOME_UNCONFIRMED: _WaitOutcome.ValueType  # 14
+    """Containers that were to stop may still run on a node that is down."""
+    WAIT_OUTCOME_HOOK_FAILED: _WaitOutcome.ValueType  # 15
+    """The containers have stopped or restarted, but a `pre_stop` hook has failed."""
+
+class WaitOutcome(_WaitOutcome, metaclass=_WaitOutcomeEnumTypeWrapper):
+    """The result of waiting for a write, or for one of its services."""
+
+WAIT_OUTCOME_UNSPECIFIED: WaitOutcome.ValueType  # 0
+"""Refused."""
+WAIT_OUTCOME_PENDING: WaitOutcome.ValueType  # 1
+"""The service has no result yet. No wait ends with this."""
+WAIT_OUTCOME_CONVERGED: WaitOutcome.ValueType  # 2
+"""The goal was reached. Every outcome below is a failure."""
+WAIT_OUTCOME_ROLLED_BACK: WaitOutcome.ValueType  # 3
+"""An update has failed, and the previous revision runs again."""
+WAIT_OUTCOME_PAUSED: WaitOutcome.ValueType  # 4
+"""An update has stopped after failures, and waits for an operator."""
+WAIT_OUTCOME_FAILED: WaitOutcome.ValueType  # 5
+"""A job or a container has failed, and is not run again."""
+WAIT_OUTCOME_CRASH_LOOP: WaitOutcome.ValueType  # 6
+"""A service has kept crashing for as long as it is waited for."""
+WAIT_OUTCOME_BLOCKED: WaitOutcome.ValueType  # 7
+"""A service cannot converge until a user fixes its port, route, placement or dependency."""
+WAIT_OUTCOME_CRASHED: WaitOutcome.ValueType  # 8
+"""A new release has crashed after its update had completed."""
+WAIT_OUTCOME_NOT_READY: WaitOutcome.ValueType  # 9
+"""A container is unhealthy or has failed, and the goal allows no retry."""
+WAIT_OUTCOME_TIMED_OUT: WaitOutcome.ValueType  # 10
+"""The time is over; the cluster continues."""
+WAIT_OUTCOME_REPLACED: WaitOutcome.ValueType  # 11
+"""A later write has given a service other content, or has started one that was to stop."""
+WAIT_OUTCOME_STOPPED: WaitOutcome.ValueType  # 12
+"""A later write has stopped a service that was to run."""
+WAIT_OUTCOME_REMOVED: WaitOutcome.ValueType  # 13
+"""A later write has removed the project or a service."""
+WAIT_OUTCOME_UNCONFIRMED: WaitOutcome.ValueType  # 14
+"""Containers that were to stop may still run on a node that is down."""
+WAIT_OUTCOME_HOOK_FAILED: WaitOutcome.ValueType  # 15
+"""The containers have stopped or restarted, but a `pre_stop` hook has failed."""
+Global___WaitOutcome: _TypeAlias = WaitOutcome  # noqa: Y015
+
+class _ServiceAction:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ServiceActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ServiceAction.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    SERVICE_ACTION_UNSPECIFIED: _ServiceAction.ValueType  # 0
+    """Refused."""
+    SERVICE_ACTION_START: _ServiceAction.ValueType  # 1
+    """Start those that are stopped or have exited, with their dependencies."""
+    SERVICE_ACTION_STOP: _ServiceAction.ValueType  # 2
+    """Stop them, and keep their numbers of replicas. The name of a scheduled job means its runs."""
+    SERVICE_ACTION_RESTART: _ServiceAction.ValueType  # 3
+    """Restart their containers in turn; stopped ones start."""
+    SERVICE_ACTION_REMOVE: _ServiceAction.ValueType  # 4
+    """Remove them; their volumes stay."""
+
+class ServiceAction(_ServiceAction, metaclass=_ServiceActionEnumTypeWrapper):
+    """python module: dray.views.controls
+    Defines the API messages that start, stop, restart and remove services as the commands do.
+
+    What is done to services.
+    """
+
+SERVICE_ACTION_UNSPECIFIED: ServiceAction.ValueType  # 0
+"""Refused."""
+SERVICE_ACTION_START: ServiceAction.ValueType  # 1
+"""Start those that are stopped or have exited, with their dependencies."""
+SERVICE_ACTION_STOP: ServiceAction.ValueType  # 2
+"""Stop them, and keep their numbers of replicas. The name of a scheduled job means its runs."""
+SERVICE_ACTION_RESTART: ServiceAction.ValueType  # 3
+"""Restart their containers in turn; stopped ones start."""
+SERVICE_ACTION_REMOVE: ServiceAction.ValueType  # 4
+"""Remove them; their volumes stay."""
+Global___ServiceAction: _TypeAlias = ServiceAction  # noqa: Y015
+
 class _WatchKind:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -6732,6 +6924,448 @@ class UpdateRebalancingResponse(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__run_id) -> _WhichOneofReturnType__run_id | None: ...
 
 Global___UpdateRebalancingResponse: _TypeAlias = UpdateRebalancingResponse  # noqa: Y015
+
+@_typing.final
+class WaitQuery(_message.Message):
+    """A write, and what to wait for.
+    python: required=project
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    GOAL_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    IGNORES_PORTS_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    revision: _builtins.int
+    """The `revision` of the write's response; 0: unknown."""
+    goal: Global___WaitGoal.ValueType
+    """What to wait for. Absent: convergence."""
+    kind: Global___WriteKind.ValueType
+    """The kind of the write. Absent: any other."""
+    timeout_s: _builtins.float
+    """Seconds until the wait ends, at most a year; a canary's pauses are added. Absent: 300 s, which
+    do not pass while a task has yet to listen on its port.
+    """
+    ignores_ports: _builtins.bool
+    """A service need not have its published ports: they are taken over afterwards."""
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
+        """The `services` of the write's response; their own `changes` are not needed. With revision 0,
+        any revision of that service counts.
+        """
+
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        changes: _abc.Iterable[Global___ServiceChange] | None = ...,
+        revision: _builtins.int = ...,
+        goal: Global___WaitGoal.ValueType = ...,
+        kind: Global___WriteKind.ValueType = ...,
+        timeout_s: _builtins.float | None = ...,
+        ignores_ports: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_timeout_s", b"_timeout_s", "timeout_s", b"timeout_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_timeout_s", b"_timeout_s", "changes", b"changes", "goal", b"goal", "ignores_ports", b"ignores_ports", "kind", b"kind", "project", b"project", "revision", b"revision", "timeout_s", b"timeout_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__timeout_s: _TypeAlias = _typing.Literal["timeout_s"]  # noqa: Y015
+    _WhichOneofArgType__timeout_s: _TypeAlias = _typing.Literal["_timeout_s", b"_timeout_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__timeout_s) -> _WhichOneofReturnType__timeout_s | None: ...
+
+Global___WaitQuery: _TypeAlias = WaitQuery  # noqa: Y015
+
+@_typing.final
+class WaitPosition(_message.Message):
+    """How far a wait has come, so that another call can resume it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WAITED_S_FIELD_NUMBER: _builtins.int
+    REMAINING_S_FIELD_NUMBER: _builtins.int
+    PROJECT_CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    UNCONFIRMED_FIELD_NUMBER: _builtins.int
+    waited_s: _builtins.float
+    """Seconds of the timeout that have passed. A client adds the time that it was disconnected."""
+    remaining_s: _builtins.float
+    """Seconds of the timeout that are left."""
+    project_created_unix_s: _builtins.float
+    """When the project was created, which tells it from a later one of its name; 0: unknown."""
+    @_builtins.property
+    def unconfirmed(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """Nodes that are not connected, each with its tasks whose end it has not reported; at most 100."""
+
+    def __init__(
+        self,
+        *,
+        waited_s: _builtins.float = ...,
+        remaining_s: _builtins.float = ...,
+        project_created_unix_s: _builtins.float = ...,
+        unconfirmed: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["project_created_unix_s", b"project_created_unix_s", "remaining_s", b"remaining_s", "unconfirmed", b"unconfirmed", "waited_s", b"waited_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WaitPosition: _TypeAlias = WaitPosition  # noqa: Y015
+
+@_typing.final
+class WaitRequest(_message.Message):
+    """Asks to wait for the result of a write."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    QUERY_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def query(self) -> Global___WaitQuery:
+        """The write, and what to wait for."""
+
+    @_builtins.property
+    def position(self) -> Global___WaitPosition:
+        """The last position that an interrupted call has received. Absent: the wait begins."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        query: Global___WaitQuery | None = ...,
+        position: Global___WaitPosition | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "position", b"position", "query", b"query"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "position", b"position", "query", b"query"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WaitRequest: _TypeAlias = WaitRequest  # noqa: Y015
+
+@_typing.final
+class ServiceProgress(_message.Message):
+    """The progress of one service.
+    python: required=service,outcome
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    OUTCOME_FIELD_NUMBER: _builtins.int
+    READY_SLOTS_FIELD_NUMBER: _builtins.int
+    DESIRED_SLOTS_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    MONITORED_UNTIL_UNIX_S_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    """The service's name."""
+    outcome: Global___WaitOutcome.ValueType
+    """The service's result so far."""
+    ready_slots: _builtins.int
+    """The slots in their desired state, at most `desired_slots`."""
+    desired_slots: _builtins.int
+    """The number of desired slots."""
+    summary: _builtins.str
+    """The slot counts by state, and the published ports once the service has converged."""
+    monitored_until_unix_s: _builtins.float
+    """When the monitor period ends, if only that remains; otherwise 0."""
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The message of the service's update, then what blocks it, unless that is about to pass."""
+
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        outcome: Global___WaitOutcome.ValueType = ...,
+        ready_slots: _builtins.int = ...,
+        desired_slots: _builtins.int = ...,
+        summary: _builtins.str = ...,
+        problems: _abc.Iterable[_builtins.str] | None = ...,
+        monitored_until_unix_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["desired_slots", b"desired_slots", "monitored_until_unix_s", b"monitored_until_unix_s", "outcome", b"outcome", "problems", b"problems", "ready_slots", b"ready_slots", "service", b"service", "summary", b"summary"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServiceProgress: _TypeAlias = ServiceProgress  # noqa: Y015
+
+@_typing.final
+class WaitResult(_message.Message):
+    """How a wait has ended.
+    python: required=outcome
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OUTCOME_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    REASONS_FIELD_NUMBER: _builtins.int
+    LOGGED_REASONS_FIELD_NUMBER: _builtins.int
+    ACTIONS_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    LOG_TAIL_FIELD_NUMBER: _builtins.int
+    RELEASES_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    FAILED_HOOKS_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    outcome: Global___WaitOutcome.ValueType
+    """The outcome."""
+    message: _builtins.str
+    """One sentence on a failure; empty after a success."""
+    service: _builtins.str
+    """The service that is to blame for a failure; empty: none is."""
+    @_builtins.property
+    def reasons(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What has kept services from their goal, each as "service: reason"; at most 1,000."""
+
+    @_builtins.property
+    def logged_reasons(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of `reasons` that the progress lines have had."""
+
+    @_builtins.property
+    def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___NextAction]:
+        """What a user can do about a failure."""
+
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
+        """The main problem of each of the first three services that have failed."""
+
+    @_builtins.property
+    def log_tail(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The last output of those services, each under a line that names its task."""
+
+    @_builtins.property
+    def releases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """After a failed deployment: lines that say which release each changed service runs now."""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What is wrong although the goal was reached, such as missing replicas; at most 1,000."""
+
+    @_builtins.property
+    def failed_hooks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The messages of `pre_stop` hooks that have failed since the write; at most 11."""
+
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """After a deployment: each service's name with an address at which it is reached; at most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        outcome: Global___WaitOutcome.ValueType = ...,
+        message: _builtins.str = ...,
+        service: _builtins.str = ...,
+        reasons: _abc.Iterable[_builtins.str] | None = ...,
+        logged_reasons: _abc.Iterable[_builtins.str] | None = ...,
+        actions: _abc.Iterable[Global___NextAction] | None = ...,
+        problems: _abc.Iterable[Global___Problem] | None = ...,
+        log_tail: _abc.Iterable[_builtins.str] | None = ...,
+        releases: _abc.Iterable[_builtins.str] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+        failed_hooks: _abc.Iterable[_builtins.str] | None = ...,
+        addresses: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "addresses", b"addresses", "failed_hooks", b"failed_hooks", "log_tail", b"log_tail", "logged_reasons", b"logged_reasons", "message", b"message", "outcome", b"outcome", "problems", b"problems", "reasons", b"reasons", "releases", b"releases", "service", b"service", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WaitResult: _TypeAlias = WaitResult  # noqa: Y015
+
+@_typing.final
+class WaitResponse(_message.Message):
+    """The progress of a wait, sent at least every 10 s; the last response has its result."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    PROGRESS_LINES_FIELD_NUMBER: _builtins.int
+    ACTIVITY_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    activity: _builtins.str
+    """What the wait is for once no service is pending, such as "web: 2 containers still stopping"."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def position(self) -> Global___WaitPosition:
+        """What resumes the wait from here."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceProgress]:
+        """The services whose progress has changed in this call; at most 1,000."""
+
+    @_builtins.property
+    def progress_lines(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """New lines for a log; a resumed wait may repeat some."""
+
+    @_builtins.property
+    def result(self) -> Global___WaitResult:
+        """How the wait has ended. Absent: it goes on."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        position: Global___WaitPosition | None = ...,
+        services: _abc.Iterable[Global___ServiceProgress] | None = ...,
+        progress_lines: _abc.Iterable[_builtins.str] | None = ...,
+        activity: _builtins.str = ...,
+        result: Global___WaitResult | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "position", b"position", "result", b"result"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activity", b"activity", "header", b"header", "position", b"position", "progress_lines", b"progress_lines", "result", b"result", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WaitResponse: _TypeAlias = WaitResponse  # noqa: Y015
+
+@_typing.final
+class ControlServicesRequest(_message.Message):
+    """Asks to start, stop, restart or remove services."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    ACTION_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    SELECTION_FIELD_NUMBER: _builtins.int
+    INCLUDES_ORPHANS_FIELD_NUMBER: _builtins.int
+    SKIP_DEPENDENTS_FIELD_NUMBER: _builtins.int
+    ACCEPTS_DATA_LOSS_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    action: Global___ServiceAction.ValueType
+    """What to do."""
+    includes_orphans: _builtins.bool
+    """Also act on the services that the file does not have."""
+    skip_dependents: _builtins.bool
+    """In a restart: leave out the services that depend on them with `restart: true`."""
+    accepts_data_loss: _builtins.bool
+    """Go on if a stop or restart deletes a database in a container, or might. Otherwise that is
+    FAILED_PRECONDITION, with a line for each loss and the context `data_loss`: `known` or `unknown`.
+    """
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """The write options. `if_revision` is the project's."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names of services or runs; empty: all that `selection` allows."""
+
+    @_builtins.property
+    def selection(self) -> Global___ServiceSelection:
+        """The services of the caller's Compose file. Without names, others stay as they are; a name that
+        only the file has is skipped. Absent: the caller has no file.
+        """
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        action: Global___ServiceAction.ValueType = ...,
+        services: _abc.Iterable[_builtins.str] | None = ...,
+        selection: Global___ServiceSelection | None = ...,
+        includes_orphans: _builtins.bool = ...,
+        skip_dependents: _builtins.bool = ...,
+        accepts_data_loss: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "selection", b"selection", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data_loss", b"accepts_data_loss", "action", b"action", "header", b"header", "includes_orphans", b"includes_orphans", "project", b"project", "selection", b"selection", "services", b"services", "skip_dependents", b"skip_dependents", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ControlServicesRequest: _TypeAlias = ControlServicesRequest  # noqa: Y015
+
+@_typing.final
+class ControlServicesResponse(_message.Message):
+    """What was done to the services."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    AWAITED_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    COVERS_PROJECT_FIELD_NUMBER: _builtins.int
+    ACTIONS_FIELD_NUMBER: _builtins.int
+    IS_REPEATED_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """The project's revision afterwards."""
+    covers_project: _builtins.bool
+    """A removal without names would leave no service. Nothing was done: remove the project instead."""
+    is_repeated: _builtins.bool
+    """The same `request_id` had been carried out before."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
+        """One entry for each service that has changed."""
+
+    @_builtins.property
+    def awaited(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
+        """What else a wait must include: runs that end, and services that were stopped or started before."""
+
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Lines for the user, such as why a service stays as it is; at most 100."""
+
+    @_builtins.property
+    def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedAction]:
+        """With `dry_run`: what the leader would do."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        revision: _builtins.int = ...,
+        services: _abc.Iterable[Global___ServiceChange] | None = ...,
+        awaited: _abc.Iterable[Global___ServiceChange] | None = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
+        covers_project: _builtins.bool = ...,
+        actions: _abc.Iterable[Global___PlannedAction] | None = ...,
+        is_repeated: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "awaited", b"awaited", "covers_project", b"covers_project", "header", b"header", "is_repeated", b"is_repeated", "notes", b"notes", "revision", b"revision", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ControlServicesResponse: _TypeAlias = ControlServicesResponse  # noqa: Y015
 
 @_typing.final
 class ListEventsRequest(_message.Message):

@@ -210,6 +210,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestartServicesRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestartServicesResponse.FromString,
                 _registered_method=True)
+        self.ControlServices = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ControlServices',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ControlServicesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ControlServicesResponse.FromString,
+                _registered_method=True)
         self.SetSecret = channel.unary_unary(
                 '/dray.api.v1.ClusterService/SetSecret',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretRequest.SerializeToString,
@@ -379,6 +384,11 @@ class ClusterServiceStub:
                 '/dray.api.v1.ClusterService/Watch',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.WatchRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.WatchResponse.FromString,
+                _registered_method=True)
+        self.Wait = channel.unary_stream(
+                '/dray.api.v1.ClusterService/Wait',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.WaitRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.WaitResponse.FromString,
                 _registered_method=True)
         self.GetUsageHistory = channel.unary_unary(
                 '/dray.api.v1.ClusterService/GetUsageHistory',
@@ -1026,6 +1036,13 @@ class ClusterServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ControlServices(self, request, context):
+        """Starts, stops, restarts or removes services, as the commands of those names do.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SetSecret(self, request, context):
         """Stores the value of a project's secret, and updates the services that use it.
         """
@@ -1262,6 +1279,13 @@ class ClusterServiceServicer:
 
     def Watch(self, request, context):
         """Streams objects as they are and then every change. Resumes from a store revision.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Wait(self, request, context):
+        """Streams the progress of a write until its outcome. Resumes from its last position.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1993,6 +2017,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestartServicesRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestartServicesResponse.SerializeToString,
             ),
+            'ControlServices': grpc.unary_unary_rpc_method_handler(
+                    servicer.ControlServices,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ControlServicesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ControlServicesResponse.SerializeToString,
+            ),
             'SetSecret': grpc.unary_unary_rpc_method_handler(
                     servicer.SetSecret,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSecretRequest.FromString,
@@ -2162,6 +2191,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.Watch,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.WatchRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.WatchResponse.SerializeToString,
+            ),
+            'Wait': grpc.unary_stream_rpc_method_handler(
+                    servicer.Wait,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.WaitRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.WaitResponse.SerializeToString,
             ),
             'GetUsageHistory': grpc.unary_unary_rpc_method_handler(
                     servicer.GetUsageHistory,
@@ -3511,6 +3545,33 @@ class ClusterService:
             _registered_method=True)
 
     @staticmethod
+    def ControlServices(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ControlServices',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ControlServicesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ControlServicesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def SetSecret(request,
             target,
             options=(),
@@ -4418,6 +4479,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/Watch',
             dray_dot_api_dot_v1_dot_cluster__pb2.WatchRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.WatchResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Wait(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/Wait',
+            dray_dot_api_dot_v1_dot_cluster__pb2.WaitRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.WaitResponse.FromString,
             options,
             channel_credentials,
             insecure,

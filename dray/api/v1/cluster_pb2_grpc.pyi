@@ -129,6 +129,8 @@ class ClusterServiceStub:
     """Restarts the containers of services of one project in turn, by their update policy. Jobs, and
     services that keep no containers, get new tasks.
     """
+    ControlServices: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ControlServicesRequest, _cluster_pb2.ControlServicesResponse]
+    """Starts, stops, restarts or removes services, as the commands of those names do."""
     SetSecret: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetSecretRequest, _cluster_pb2.SetSecretResponse]
     """Stores the value of a project's secret, and updates the services that use it."""
     ListSecrets: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListSecretsRequest, _cluster_pb2.ListSecretsResponse]
@@ -203,6 +205,8 @@ class ClusterServiceStub:
     """Lists events, newest first."""
     Watch: _grpc.UnaryStreamMultiCallable[_cluster_pb2.WatchRequest, _cluster_pb2.WatchResponse]
     """Streams objects as they are and then every change. Resumes from a store revision."""
+    Wait: _grpc.UnaryStreamMultiCallable[_cluster_pb2.WaitRequest, _cluster_pb2.WaitResponse]
+    """Streams the progress of a write until its outcome. Resumes from its last position."""
     GetUsageHistory: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetUsageHistoryRequest, _cluster_pb2.GetUsageHistoryResponse]
     """Returns what a node and the slots on it have used in the last hour."""
     ExplainDns: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ExplainDnsRequest, _cluster_pb2.ExplainDnsResponse]
@@ -449,6 +453,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Restarts the containers of services of one project in turn, by their update policy. Jobs, and
     services that keep no containers, get new tasks.
     """
+    ControlServices: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ControlServicesRequest, _cluster_pb2.ControlServicesResponse]  # type: ignore[assignment]
+    """Starts, stops, restarts or removes services, as the commands of those names do."""
     SetSecret: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetSecretRequest, _cluster_pb2.SetSecretResponse]  # type: ignore[assignment]
     """Stores the value of a project's secret, and updates the services that use it."""
     ListSecrets: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListSecretsRequest, _cluster_pb2.ListSecretsResponse]  # type: ignore[assignment]
@@ -523,6 +529,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists events, newest first."""
     Watch: _aio.UnaryStreamMultiCallable[_cluster_pb2.WatchRequest, _cluster_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams objects as they are and then every change. Resumes from a store revision."""
+    Wait: _aio.UnaryStreamMultiCallable[_cluster_pb2.WaitRequest, _cluster_pb2.WaitResponse]  # type: ignore[assignment]
+    """Streams the progress of a write until its outcome. Resumes from its last position."""
     GetUsageHistory: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetUsageHistoryRequest, _cluster_pb2.GetUsageHistoryResponse]  # type: ignore[assignment]
     """Returns what a node and the slots on it have used in the last hour."""
     ExplainDns: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ExplainDnsRequest, _cluster_pb2.ExplainDnsResponse]  # type: ignore[assignment]
@@ -978,6 +986,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
+    def ControlServices(
+        self,
+        request: _cluster_pb2.ControlServicesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ControlServicesResponse, _abc.Awaitable[_cluster_pb2.ControlServicesResponse]]:
+        """Starts, stops, restarts or removes services, as the commands of those names do."""
+
+    @_abc_1.abstractmethod
     def SetSecret(
         self,
         request: _cluster_pb2.SetSecretRequest,
@@ -1254,6 +1270,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.WatchResponse], _abc.AsyncIterator[_cluster_pb2.WatchResponse]]:
         """Streams objects as they are and then every change. Resumes from a store revision."""
+
+    @_abc_1.abstractmethod
+    def Wait(
+        self,
+        request: _cluster_pb2.WaitRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.WaitResponse], _abc.AsyncIterator[_cluster_pb2.WaitResponse]]:
+        """Streams the progress of a write until its outcome. Resumes from its last position."""
 
     @_abc_1.abstractmethod
     def GetUsageHistory(

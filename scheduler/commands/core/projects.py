@@ -756,6 +756,37 @@ def scale_services(
     record = find_writable_project(snapshot, project, call)
     if not replicas:
         raise InvalidRequest("no service is named", hint="write it as SERVICE=REPLICAS")
+    edits = _scale_edits(
+        snapshot, project, replicas, call, is_stop=is_stop, stays_stopped=stays_stopped
+    )
+    reply_of = _services_reply_maker(ScaleServicesResponse)
+    return project_draft(snapshot, call, record, edits, reply_of)
+
+
+def start_services(
+    snapshot: Snapshot,
+    project: str,
+    replicas: Mapping[str, int],
+    exited: Iterable[str],
+    call: WriteContext,
+) -> Draft:
+    """Give stopped services their replicas, and restart those that have exited."""
+    record = find_writable_project(snapshot, project, call)
+    edits = _scale_edits(snapshot, project, replicas, call, is_stop=False, stays_stopped=False)
+    for name in exited:
+        edits[name] = _restart_edit(snapshot, record, find_service(snapshot, project, name))
+    return _draft_restart(snapshot, call, record, edits)
+
+
+def _scale_edits(
+    snapshot: Snapshot,
+    project: str,
+    replicas: Mapping[str, int],
+    call: WriteContext,
+    *,
+    is_stop: bool,
+    stays_stopped: bool,
+) -> dict[str, ServiceEdit]:
     edits = {}
     for name, wanted in sorted(replicas.items()):
         old = find_service(snapshot, project, name).spec
@@ -775,9 +806,7 @@ def scale_services(
                 stopped_replicas=stopped,
                 stays_stopped=stays_stopped,
             )
-    return project_draft(
-        snapshot, call, record, edits, _services_reply_maker(ScaleServicesResponse)
-    )
+    return edits
 
 
 def _check_scalable(spec: ServiceSpec, replicas: int, *, is_stop: bool) -> None:
@@ -832,6 +861,12 @@ def restart_services(
         for name in named
     }
     edits = name_running_images(snapshot, project, edits, call.running_images)
+    return _draft_restart(snapshot, call, record, edits)
+
+
+def _draft_restart(
+    snapshot: Snapshot, call: WriteContext, record: ProjectRecord, edits: Mapping[str, ServiceEdit]
+) -> Draft:
     reply_of = _services_reply_maker(RestartServicesResponse)
     if any(edit.reverted_from for edit in edits.values()):
         return _draft_checked_write(snapshot, call, record, edits, reply_of)

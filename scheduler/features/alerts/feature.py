@@ -65,7 +65,8 @@ class AlertService(Handlers):
         return [item.problem for item in (snapshot.problem_log or ProblemLog()).problems]
 
     @Rpc("ListProblems", Right.READ, Routing.PREFER_LEADER)
-    async def _list_problems(self, request: cluster_pb2.ListProblemsRequest) -> HandlerResult:
+    async def serve_problems(self, request: cluster_pb2.ListProblemsRequest) -> HandlerResult:
+        """Return the problems, with a diagnosis if that is asked for."""
         etcd = self._loop.etcd if self._loop else ()
         # Asking again would wait for a member that is known to be down.
         if request.with_diagnosis and not request.project and all(s.is_healthy for s in etcd):

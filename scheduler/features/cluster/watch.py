@@ -30,7 +30,6 @@ from dray.scheduler.store.core.shared_environments import (
     environment_of,
     with_environment,
 )
-from dray.utils.timeouts import cancel_and_wait
 from dray.views import (
     Node,
     ObjectChange,
@@ -81,7 +80,7 @@ class WatchHandler(Handlers):
                 raise _leader_changed_error()  # only the leader knows what nodes report
             timeout_s = _USAGE_INTERVAL_S if request.with_usage else HEARTBEAT_INTERVAL_S
             timeout_s = min([timeout_s, *_list_convergence_waits_s(sent.values(), clock.unix_s())])
-            await self._wait_for_change(state, timeout_s)
+            await self._states.wait_for_change(state, timeout_s)
             await clock.sleep(max(_DEBOUNCE_S, objects.next_read_at_s - clock.monotonic_s()))
             state = self._states.current()
             if (state.leader_state is not None) != was_observed:
@@ -115,21 +114,6 @@ class WatchHandler(Handlers):
         return response_header(
             self._environment, state.snapshot, is_observed=state.leader_state is not None
         )
-
-    async def _wait_for_change(self, state: ClusterState, timeout_s: float) -> None:
-        """Wait for a change of stored or observed state."""
-        mirror = self._environment.mirror
-        waits = [asyncio.create_task(mirror.wait_changed(state.snapshot.revision))]
-        if state.leader_state is not None:
-            waits.append(
-                asyncio.create_task(
-                    self._environment.leadership.wait_for_state_change(state.leader_state)  # type: ignore[arg-type]
-                )
-            )
-        try:
-            await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            await cancel_and_wait(*waits)
 
 
 class _ObjectReader:

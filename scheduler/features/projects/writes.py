@@ -248,15 +248,31 @@ class ProjectWriteHandlers(Handlers):
             restored = [kept[secret.key].ref for secret in spec.secrets if secret.key in kept]
             return keep_departed_secrets(snapshot, made, user, encrypt, request.removed, restored)
 
-        taken = await self._snapshot_before_apply(request, spec.name, draft)
+        result = await self.commit_release(request, spec.name, draft, intent, is_large=is_large)
+        return dataclasses.replace(result, warnings=(*warnings, *result.warnings))
+
+    async def commit_release(
+        self,
+        request: cluster_pb2.ApplyProjectRequest | cluster_pb2.ControlServicesRequest,
+        project: str,
+        draft: DraftMaker,
+        intent: WriteIntent | None = None,
+        *,
+        is_large: bool,
+    ) -> HandlerResult:
+        """Commit a write that may make a release, with a snapshot of the data from before it."""
+        taken = await self._snapshot_before_apply(request, project, draft)
         result = await self._app.get(InventoryHandlers).commit_with_existing_data(
             request, _with_data_snapshot(draft, taken.snapshot_id), intent=intent, is_large=is_large
         )
         note = f"`dray revert --with-data` cannot undo this: no snapshot was taken: {taken.problem}"
-        return result.with_warnings((*warnings, note) if taken.problem else warnings)
+        return result.with_warnings([note] if taken.problem else [])
 
     async def _snapshot_before_apply(
-        self, request: cluster_pb2.ApplyProjectRequest, project: str, draft: DraftMaker
+        self,
+        request: cluster_pb2.ApplyProjectRequest | cluster_pb2.ControlServicesRequest,
+        project: str,
+        draft: DraftMaker,
     ) -> SnapshotProjectResponse:
         """Take a snapshot of replicated volumes, if a revert of this apply would use it."""
         none, snapshot = SnapshotProjectResponse(), self._environment.mirror.snapshot

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, assert_never
 
-from dray.cluster.hooks import PRE_STOP_EVENT_REASON
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
     EventKind,
@@ -57,6 +56,7 @@ _MESSAGE_BY_CONDITION: Mapping[NodeCondition, str] = {
 }
 _LOST_VOLUME_REFUSALS = frozenset({RefusalReason.NOT_READY, RefusalReason.PINNED_ELSEWHERE})
 
+PRE_STOP_EVENT_REASON: Final = "pre_stop failed"
 SKIP_EVENT_INTERVAL_S: Final = (
     3_600.0  # consecutive skipped runs closer than this give no new event
 )
@@ -194,7 +194,8 @@ def _list_hook_failures(round_plan: RoundPlan, step: AssignmentStep) -> Iterator
         if report and report.has_hook_failed:
             subject = _slot_display_name(slot)
             message = f"{subject} was stopped although its hook {report.reason}"
-            fields = (("service", slot.service), ("task_id", task_id))
+            revision = str(round_plan.snapshot.revision)  # a wait reports those after its write
+            fields = (("service", slot.service), ("store_revision", revision), ("task_id", task_id))
             yield EventDraft(
                 EventKind.TASK, EventLevel.WARNING, subject, message, PRE_STOP_EVENT_REASON, fields
             )

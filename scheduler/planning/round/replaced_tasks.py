@@ -11,6 +11,7 @@ from dray.model import (
     TERMINAL_ATTEMPT_STATES,
     AttemptReport,
     AttemptState,
+    NodeCondition,
     ServiceKey,
     TaskAssignment,
 )
@@ -49,14 +50,23 @@ class ReplacedTasks:
         now_unix_s: float,
     ) -> None:
         """Record the tasks that these committed steps removed from their nodes."""
-        history = {key: tasks for key, tasks in self.by_service.items() if key in snapshot.services}
+        # The containers of a removed service may still run on a node that is down.
+        down = {key for key, node in observed.nodes.items() if node.condition is NodeCondition.DOWN}
+        history = {
+            key: kept
+            for key, tasks in self.by_service.items()
+            if (kept := tasks if key in snapshot.services else _select_on_nodes(tasks, down))
+        }
         for step in steps[-RECORDED_STEPS_MAX:]:
             key = step.action.slot.service_key
             reason = describe_reason(snapshot.moves, step.action.slot, step.action.reason)
             record = snapshot.services.get(key)
-            if record is None or record.spec.mode.kind in JOB_KINDS:
+            is_job = record is not None and record.spec.mode.kind in JOB_KINDS
+            if is_job and record is not None and not record.spec.is_stopped:
                 continue
             for edit in step.edits:
+                if (record is None or is_job) and edit.node_id not in down:
+                    continue
                 if isinstance(edit, RemoveTaskEdit):
                     reason = self._stop_reasons.pop(edit.task_id, reason)
                     if (task := _find_removed_task(snapshot, edit)) is not None:
@@ -70,6 +80,10 @@ class ReplacedTasks:
         while len(self._stop_reasons) > STOP_REASONS_MAX:
             del self._stop_reasons[next(iter(self._stop_reasons))]
         self.by_service = dict(list(history.items())[-TRACKED_SERVICES_MAX:])
+
+
+def _select_on_nodes(tasks: tuple[Task, ...], nodes: set[NodeId]) -> tuple[Task, ...]:
+    return tuple(task for task in tasks if task.node_id in nodes)
 
 
 def _find_removed_task(snapshot: Snapshot, edit: RemoveTaskEdit) -> TaskAssignment | None:

@@ -13,6 +13,7 @@ from dray.cli.base.exit_status import ExitCode, exit_code_of
 from dray.cli.base.settings import CliSettings
 from dray.cli.parser.builder import build_parser, import_command
 from dray.errors import DrayError
+from dray.views import WaitOutcome, WaitResult
 from tests.contract.client.rig import Cluster
 
 
@@ -32,6 +33,11 @@ async def run_command(made: Cluster, *words: str, out=None) -> tuple[int, str, s
 
     status = await asyncio.to_thread(run)
     return status, out.getvalue(), err.getvalue()
+
+
+async def converge_at_once(*_) -> WaitResult:
+    """Stand in for `wait_for_result` in a cluster without a planner."""
+    return WaitResult(WaitOutcome.CONVERGED)
 
 
 async def dray(made: Cluster, *words: str) -> tuple[int, str]:

@@ -18,8 +18,7 @@ _TIMEOUTS = (
     "dray.cli.parser.completion_candidates.RESPONSE_TIMEOUT_S",
     "dray.cli.web.permissions.TIMEOUT_S",
     "dray.cli.web.session_clients.FIRST_STATE_TIMEOUT_S",
-    "dray.cli.workflows.wait.urls._FETCH_TIMEOUT_S",
-    "dray.deploy.waiting.FETCH_TIMEOUT_S",
+    "dray.cli.workflows.wait.deployed._FETCH_TIMEOUT_S",
     "dray.docker_api.container_mirror._FIRST_REFRESH_TIMEOUT_S",
     "dray.docker_api.container_mirror._IMAGES_TIMEOUT_S",
     "dray.docker_api.gate._REFRESH_WAIT_S",
@@ -29,6 +28,7 @@ _TIMEOUTS = (
     "dray.scheduler.features.credentials.oidc._DOWNLOAD_TIMEOUT_S",
     "dray.scheduler.features.images.lost_builds.SEARCH_TIMEOUT_S",
     "dray.scheduler.features.risks.feature.PREVIEW_TIMEOUT_S",
+    "dray.scheduler.features.waits.feature.EXPLAIN_TIMEOUT_S",
     "dray.scheduler.features.web.provider._PROBE_TIMEOUT_S",
     "dray.scheduler.features.web.provider._TIMEOUT_S",
 )

@@ -106,12 +106,7 @@ async def test_a_command_imports_only_what_it_needs(command, tmp_path):
     [
         ("ps", "ListTasks"),
         ("logs web", "GetClusterInfo StreamLogs"),
-        (
-            "up",
-            "GetProject ListTasks ListTagPins ListNodes ListTasks InspectImages "
-            "ListProtectedVolumes ApplyProject "
-            "ListProtectedVolumes Watch ListServices ListNodes ListTasks ListProblems",
-        ),
+        ("up", "Deploy Wait"),
     ],
 )
 async def test_the_calls_of_a_command_do_not_grow_with_the_project(

@@ -368,7 +368,7 @@ async def test_stopping_a_task_on_a_down_node_times_out_unless_it_is_a_singleton
         await client.apply_project(project_of(web, a_service("spare", replicas=0)))
         await made.assign({1: [a_task(1, a_slot(1))]})
         made.report(running(a_task(1)))
-        await cut_off(made)
+        await cut_off(made, tasks=made.first.app.states.current().task_index)
         revision = made.first.mirror.snapshot.revision
         stopping = asyncio.create_task(run_command(made, *command.split()))
         await made.first.mirror.wait_changed(revision)

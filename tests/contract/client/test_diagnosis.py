@@ -8,10 +8,9 @@ from dataclasses import replace
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import CliSettings
-from dray.cli.workflows.wait.converged import wait_and_report_outcome
-from dray.deploy.rollout.progress import RolloutTracker
+from dray.cli.workflows.wait.converged import find_exit_code, wait_and_report
 from dray.model import AttemptState
-from dray.views import LogLine, LogLines, Verdict
+from dray.views import ChangeKind, LogLine, LogLines, ServiceChange, Verdict, WaitQuery
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.contract.client.tenants import TASK_NUMBERS, two_tenants
 from tests.contract.sync.rig import FENCE, run_in_background
@@ -37,8 +36,8 @@ async def test_a_failed_up_prints_the_cause_the_next_commands_and_plain_output()
         line = LogLine(task.task_id, task.slot, line=b"\x1b[31mgiving up\x1b[0m\n")
         errors = [replace(line, line=b"no such table\n")] * 3  # one from each start
         made.first.relays.scripts[node_id(1)] = [LogLines((*errors, line))]
-        context, progress = Context(CliSettings(), err, err), RolloutTracker({"web": 1})
-        status = await wait_and_report_outcome(client, context, "shop", progress, 200.0)
+        context, web = Context(CliSettings(), err, err), ServiceChange("web", ChangeKind.CREATED, 1)
+        status = find_exit_code(await wait_and_report(client, context, WaitQuery("shop", (web,))))
     lines = err.getvalue().splitlines()
     assert status is ExitCode.REFUSED
     assert [line for line in lines if not line.startswith("web: ")] == [

@@ -4,7 +4,7 @@ import pytest
 
 from dray.cli.base.exit_status import ExitCode
 from dray.views import StoredVolume
-from tests.contract.client.commands import run
+from tests.contract.client.commands import converge_at_once, run
 from tests.contract.client.rig import cluster, with_nodes
 
 BASE = """
@@ -28,7 +28,7 @@ def directory(tmp_path, monkeypatch):
     async def skip_wait(*_, **__):
         return ExitCode.CONVERGED
 
-    monkeypatch.setattr("dray.cli.workflows.wait.converged.wait_and_report_outcome", skip_wait)
+    monkeypatch.setattr("dray.cli.workflows.wait.converged.wait_for_result", converge_at_once)
     monkeypatch.setattr("dray.cli.workflows.run.session.execute_run", skip_wait)
     return path
 

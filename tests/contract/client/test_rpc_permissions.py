@@ -45,7 +45,7 @@ TABLE = {
     "GetNode": f"{READERS} tenant other-tenant node",
     "ListTasks": f"{READERS} tenant node",
     "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "
-    "ListProtectedVolumes ListReplicatedVolumes ListProblems ListRisks ListReleases "
+    "ListProtectedVolumes ListReplicatedVolumes ListProblems ListRisks ListReleases Wait "
     "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
         f"{READERS} tenant"
     ),
@@ -62,7 +62,7 @@ TABLE = {
         f"{WRITERS} admin-task deployer-task"
     ),
     "ApplyCompose RestartServices RevertProject PromoteService RunService StopRun PauseSync "
-    "TearDownProject SetSecret Deploy "
+    "TearDownProject SetSecret ControlServices Deploy "
     "RunSync RemoveSync Exec ForwardPort CopyToTask CopyFromTask LoadImage FetchImage "
     "InspectImages MoveVolume RecoverVolume CopyVolume ListBackups BackUpVolume RestoreVolume "
     "VerifyBackup": WRITERS,

@@ -1,15 +1,13 @@
 """Which services `start`, `restart` and `scale` bring back, and what `down` refuses or reports."""
 
-import io
 from dataclasses import replace
 
 import pytest
 
-from dray.cli.base.context import Context
-from dray.cli.base.settings import CliSettings
-from dray.cli.workflows.wait.pre_stop_failures import HookWatch
-from dray.cluster.hooks import PRE_STOP_EVENT_REASON
+from dray.deploy.waiting import wait_for_result
 from dray.model import AttemptState, Dependency, Event, EventKind, EventLevel
+from dray.scheduler.planning.round.events import PRE_STOP_EVENT_REASON
+from dray.views import ServiceAction, WaitGoal, WaitOutcome, WaitQuery
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, events, project_of, running, with_nodes
 from tests.support.builders import a_service, a_task
@@ -77,20 +75,22 @@ async def test_down_refuses_a_grace_period_longer_than_a_day():
 
 async def test_only_new_pre_stop_failures_of_the_named_service_are_reported():
     """Those of earlier commands and of other services do not."""
-    old = Event(
-        1,
-        1.0,
-        EventKind.TASK,
-        EventLevel.WARNING,
-        "shop/web.1",
-        "old",
-        PRE_STOP_EVENT_REASON,
-        (("service", "web"),),
-    )
-    context = Context(CliSettings(), io.StringIO(), io.StringIO())
+
+    def fail_hook(sequence, text, revision):
+        fields = (("service", "web"), ("store_revision", str(revision)))
+        kind, level = EventKind.TASK, EventLevel.WARNING
+        return Event(sequence, 1.0, kind, level, "shop/web.1", text, PRE_STOP_EVENT_REASON, fields)
+
     async with cluster() as made, made.client() as client:
-        await made.write(events(old))
-        watch = await HookWatch.begin(client, "shop")
-        await made.write(events(old, replace(old, sequence=2, message="new")))
-        assert [await watch.report(context, [name]) for name in ("db", "web")] == [0, 1]
-        assert context.err.getvalue() == "dray: new\n"
+        await client.apply_project(PAIR)
+        reply = await client.control_services("shop", ServiceAction.STOP)
+        old, new = fail_hook(1, "old", reply.revision - 1), fail_hook(2, "new", reply.revision)
+        await made.write(events(old, new))
+        db, web = [
+            await wait_for_result(
+                client, WaitQuery("shop", (change,), reply.revision, WaitGoal.STOPPED)
+            )
+            for change in reply.services
+        ]
+    assert db.outcome is WaitOutcome.CONVERGED
+    assert (web.outcome, web.failed_hooks) == (WaitOutcome.HOOK_FAILED, ("new",))

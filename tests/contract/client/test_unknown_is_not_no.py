@@ -9,14 +9,13 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.base.exit_status import ExitCode
-from dray.cli.workflows.services import databases
-from dray.client import Client
 from dray.cluster.node_messages import LayerDatabase, TaskLayer
 from dray.errors import Unavailable
 from dray.model import RestartAction, ServiceExtensions
+from dray.scheduler.state.peers import Peers
 from tests.contract.client.commands import run, run_command
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
-from tests.support.builders import a_service, a_task, node_id, task_id
+from tests.support.builders import a_service, a_task, an_id, node_id, task_id
 
 
 class Terminal(io.StringIO):
@@ -31,30 +30,21 @@ class Terminal(io.StringIO):
 @pytest.mark.parametrize(
     ("preview", "warning"),
     [
-        ("works", "this deletes the database in the container of shop/web"),
-        ("reworded", "this deletes the database in the container of shop/web, at /shop.db;"),
-        ("hangs", "unknown whether this deletes a database in a container: the cluster did not"),
-        ("fails", "unknown whether this deletes a database in a container: it broke"),
+        ("works", "this deletes the database in the container of shop/web, at /shop.db;"),
+        ("leader hangs", "unknown whether this deletes a database in a container: the leader"),
         ("no leader", "unknown whether this deletes a database in a container"),
     ],
 )
 @pytest.mark.parametrize("verb", ["stop", "restart"])
-async def test_a_stop_asks_also_if_its_preview_fails(monkeypatch, keyboard, preview, warning, verb):
+async def test_a_stop_asks_also_without_the_leaders_reports(
+    monkeypatch, keyboard, preview, warning, verb
+):
     """The user says no; a script is refused, as it is for a known database."""
-    scale = Client.scale_services
 
-    async def scale_with_preview(client, project, names, write, **options):
-        if write.dry_run and preview == "hangs":
-            await asyncio.Event().wait()
-        if write.dry_run and preview == "fails":
-            raise Unavailable("it broke")
-        reply = await scale(client, project, names, write, **options)
-        if preview == "reworded":
-            return replace(reply, header=replace(reply.header, warnings=("other words",)))
-        return reply
+    async def time_out(*_):
+        raise Unavailable("the leader does not respond")
 
-    monkeypatch.setattr(Client, "scale_services", scale_with_preview)
-    monkeypatch.setattr(databases, "_PREVIEW_TIMEOUT_S", 0.0 if preview == "hangs" else 60.0)
+    monkeypatch.setattr(Peers, "call_leader", time_out)
     monkeypatch.setattr("sys.stdin", keyboard("n\n"))
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -66,6 +56,9 @@ async def test_a_stop_asks_also_if_its_preview_fails(monkeypatch, keyboard, prev
         node = replace(made.observed.nodes[node_id(1)], layers={task_id(1): layer})
         made.observed = replace(made.observed, nodes={node_id(1): node})
         made.lead_nobody() if preview == "no leader" else made.lead()
+        if preview == "leader hangs":
+            other = replace(made.first.info, scheduler_id=an_id(7))
+            made.first.leadership.become(other, None)
         _, _, err = await run_command(made, verb, "-d", "shop/web")
         assert warning in err
         revision = (await client.get_service("shop", "web")).service.record.revision

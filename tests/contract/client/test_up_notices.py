@@ -113,7 +113,7 @@ async def test_a_missing_backup_is_reported_before_up_waits(tmp_path, monkeypatc
         printed.append(context.err.getvalue())
         return ExitCode.CONVERGED
 
-    monkeypatch.setattr("dray.cli.workflows.wait.converged.report_changes_and_wait", wait)
+    monkeypatch.setattr("dray.cli.workflows.wait.deployed.report_deployment", wait)
     async with cluster() as made:
         await add_nodes(made)
         lines = await up(made, tmp_path)

@@ -4,8 +4,7 @@ import asyncio
 
 import pytest
 
-from dray.cli.base.exit_status import ExitCode
-from tests.contract.client.commands import run, up
+from tests.contract.client.commands import converge_at_once, run, up
 from tests.contract.client.rig import cluster, with_nodes
 
 FILE = """
@@ -102,10 +101,7 @@ async def test_scale_applies_the_file_only_to_services_that_do_not_run(
         db, web = (await client.get_project("shop")).spec.services
         return db.task.container.environment[0].value, db.mode.replicas, web.mode.replicas
 
-    async def skip_wait(*_):
-        return ExitCode.CONVERGED
-
-    monkeypatch.setattr("dray.cli.workflows.wait.converged.wait_and_report_outcome", skip_wait)
+    monkeypatch.setattr("dray.cli.workflows.wait.converged.wait_for_result", converge_at_once)
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
         assert await scale("web=2", variable=1) == ("1", 1, 2)

@@ -42,6 +42,7 @@ from dray.views import (
     ChangedFiles,
     ChangeKind,
     CheckPermissionsResponse,
+    ControlServicesResponse,
     Diagnosis,
     DiffRevisionsResponse,
     ExplainServiceResponse,
@@ -79,13 +80,13 @@ from dray.views import (
     RemoveProjectResponse,
     ReplicaFiles,
     ResponseHeader,
-    RestartServicesResponse,
     RevertServiceResponse,
     Risk,
     RouteStatus,
     Run,
     ScaleServicesResponse,
     Service,
+    ServiceAction,
     ServiceChange,
     Silence,
     SlotState,
@@ -456,12 +457,19 @@ class FakeClient:
         action = PlannedAction(PlannedActionKind.CREATE, slot, to_node="n2")
         return ScaleServicesResponse(HEADER, actions=(action,))
 
-    async def restart_services(
-        self, project: str, services: Sequence[str] = (), write: Any = None
-    ) -> RestartServicesResponse:
-        """Say nothing of it."""
-        self._note(write, "restart", project, list(services))
-        return RestartServicesResponse(HEADER)
+    async def control_services(
+        self, project: str, action: ServiceAction, services: Sequence[str] = (), write: Any = None
+    ) -> ControlServicesResponse:
+        """Start three replicas of each service, and two of db."""
+        self._note(write, action.name.lower(), project, list(services))
+        counts = {**dict.fromkeys(services, "3"), "db": "2"}
+        changes = tuple(
+            ServiceChange(
+                name, ChangeKind.UPDATED, changes=(SpecChange("deploy.replicas", "0", n),)
+            )
+            for name, n in counts.items()
+        )
+        return ControlServicesResponse(HEADER, services=changes)
 
     async def revert_service(
         self, project: str, service: str, revision: int, write: Any = None

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dray.cli.terminal.progress import REASON_DELAY_S
-from dray.deploy.rollout.stability import CRASH_LOOP_TIMEOUT_S
-from dray.deploy.rollout.status_lines import LOG_QUIET_S
 from dray.model import PORT_TIMEOUT_S, UpdatePolicy
 from dray.node.agent.core.port_check import SETUP_TIMEOUT_S, WRONG_PORT_TIMEOUT_S
 from dray.node.core.socket_table import _UNANSWERED_AFTER_S, STALL_TIMEOUT_S
+from dray.scheduler.features.waits.core.progress import REASON_DELAY_S
+from dray.scheduler.features.waits.core.stability import CRASH_LOOP_TIMEOUT_S
+from dray.scheduler.features.waits.core.status_lines import LOG_QUIET_S
 from dray.scheduler.planning.reconcile.release_review import DEADLOCK_TIMEOUT_S
 from dray.scheduler.planning.rollout.error_rates import (
     _EXCESS_MIN,

@@ -8,7 +8,7 @@ from dray.cli.app import main
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.foreground.abort_policy import AbortPolicy
 from dray.cli.workflows.foreground.exit_mode_overrides import adapt_project
-from dray.deploy.rollout.exits import (
+from dray.cluster.exits import (
     UNKNOWN_TIMEOUT_S,
     ContainerExit,
     ExitTracker,

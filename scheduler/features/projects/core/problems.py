@@ -24,6 +24,7 @@ from dray.scheduler.state.core.closed_routes import list_stale_proxies
 from dray.scheduler.state.core.cluster import ClusterState, is_ready
 from dray.scheduler.state.core.confirmations import assess_ports, describe_unconfirmed_routes
 from dray.scheduler.state.core.ingress.status import format_time
+from dray.scheduler.state.core.misplacement import find_misplacement
 from dray.scheduler.state.core.outages import add_sites, has_served, list_port_sites, list_sites
 from dray.scheduler.state.core.route_failures import WRONG_PORT_GRACE_S
 from dray.scheduler.state.core.route_failures import has_started as has_had_time_to_listen
@@ -70,6 +71,8 @@ def list_service_symptoms(
         yield from _list_scheduled_job_symptoms(state, record, key, newest_runs.get(key))
     elif not _is_fully_ready(state, key):
         yield from _list_slot_symptoms(state, record, key)
+    else:
+        yield from _list_placement_symptoms(state, record, key)
     if key == PROXY:
         yield from _list_proxy_symptoms(state, record)
     yield from _list_port_symptoms(state, record, key)
@@ -83,6 +86,22 @@ def _is_fully_ready(state: ClusterState, key: ServiceKey) -> bool:
         return False
     running = sum(count.count for count in counts if count.state is SlotState.RUNNING)
     return state.count_replicas(key)[1] == running
+
+
+def _list_placement_symptoms(
+    state: ClusterState, record: ServiceRecord, key: ServiceKey
+) -> Iterator[Symptom]:
+    rollout = state.snapshot.rollouts.get(key)
+    is_updating = rollout is not None and rollout.state is not RolloutState.COMPLETED
+    if not is_updating and (found := find_misplacement(state, record)):
+        action = suggest_for_service("explain", key, "see what keeps it there")
+        effect = "runs on a node that does not suit it"
+        problem = _describe(ProblemKind.REPLICAS, key, "", found.text, effect, action)
+        if found.is_final:
+            yield Symptom("placement", FAILURE_GRACE_S, problem, may_follow_update=True)
+        else:
+            activity = f"{_format_name(key)} waits to move to another node"
+            yield Symptom("placement", START_GRACE_S, problem, activity=activity)
 
 
 def _list_port_symptoms(

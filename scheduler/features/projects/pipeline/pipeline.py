@@ -14,9 +14,9 @@ from typing import Final
 
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, spec_pb2
+from dray.cluster.exits import has_ended
 from dray.cluster.migrations import may_be_working
 from dray.convert import from_proto, to_proto
-from dray.deploy.rollout.exits import has_ended
 from dray.deploy.source import describe_source_change
 from dray.errors import DeployTimedOut, FailedPrecondition, RevisionConflict
 from dray.model import ProjectSource, ProjectSpec, ServiceSpec, StoreRevision

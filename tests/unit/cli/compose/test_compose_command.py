@@ -14,8 +14,6 @@ from dray.cli.views.compose.events import EventTracker
 from dray.cli.views.compose.formats import format_duration, format_rows, format_size
 from dray.compose import Build
 from dray.deploy.images.build_command import make_build_command, override_build
-from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
-from dray.deploy.rollout.starts import StartTracker
 from dray.errors import UsageError
 from dray.images import imported_reference, sent_reference, strip_content_tag
 from dray.model import (
@@ -33,8 +31,9 @@ from dray.scheduler.features.projects.pipeline.core.recreation import (
     keep_deployed_services,
     list_scaled_up,
 )
-from dray.views import ObjectChange, RolloutState, SlotState, Task
+from dray.views import ObjectChange, RolloutState, SlotState, Task, WaitGoal, WaitOutcome
 from tests.support.builders import a_record, a_service, a_slot, task_id
+from tests.support.waits import FedTracker
 from tests.unit.cli.views.builders import a_service_view
 
 
@@ -97,7 +96,7 @@ def test_the_flags_before_the_command_select_the_project(tmp_path, capsys):
 def wait(services, tasks, **options):
     """Return the outcome of a wait with Compose's meaning."""
     wanted = {service.record.spec.name: service.record.revision for service in services}
-    progress = RolloutTracker(wanted, starts=StartTracker(**options))
+    progress = FedTracker(wanted, **{"goal": WaitGoal.STARTED, **options})
     progress.apply_changes([ObjectChange(service=service) for service in services])
     progress.apply_changes([ObjectChange(task=task) for task in tasks])
     return progress.outcome()
@@ -107,7 +106,7 @@ def test_a_first_deployment_ends_when_its_containers_have_started():
     """It waits neither for `monitor` nor for a health check, unless `--wait` asks for that."""
     web, task = a_service_view(state=SlotState.RUNNING), a_task_view()
     assert wait([web], [task]) is WaitOutcome.CONVERGED
-    assert wait([web], [task], needs_health=True) is WaitOutcome.PENDING
+    assert wait([web], [task], goal=WaitGoal.HEALTHY) is WaitOutcome.PENDING
     assert wait([replace(web, unpublished_nodes=1)], [task]) is WaitOutcome.PENDING
     rejected = a_task_view(state=SlotState.FAILED, attempt=AttemptState.REJECTED)
     assert wait([replace(web, failed=1)], [rejected]) is WaitOutcome.FAILED
@@ -117,7 +116,7 @@ def test_a_first_deployment_ends_when_its_containers_have_started():
 def test_a_container_that_is_not_ready_yet_causes_no_warning(health, count):
     """Cron would mail it after every start. The service's other problems are still printed."""
     web = replace(a_service_view(state=SlotState.RUNNING), problems=("waits", "no certificate"))
-    progress = RolloutTracker({"web": web.record.revision}, starts=StartTracker())
+    progress = FedTracker({"web": web.record.revision}, goal=WaitGoal.STARTED)
     task = a_task_view(report={"health": health}, reason="waits")
     progress.apply_changes([ObjectChange(service=web), ObjectChange(task=task)])
     assert (progress.outcome(), len(progress.warning_lines())) == (WaitOutcome.CONVERGED, count)

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.views.addresses import describe_service, find_floating_host
 from dray.cli.views.lists import NodesView
+from dray.cluster.service_addresses import describe_service, find_floating_host
 from dray.model import Fault, FaultKind, NodeCondition, PublishMode
 from tests.support.builders import a_port, a_service
 from tests.support.tui.fake_cluster import a_screen_node

@@ -32,7 +32,7 @@ CALL_BY_ACTION = {
     f"promote?{WEB}&revision=3": ("promote", "shop", "web", 3),
     "drain?node=n1": ("node", "n1", "DRAIN"),
     "activate?node=n1": ("node", "n1", "ACTIVE"),
-    f"stop?{WEB}": ("stop", "shop", {"web": 0}),
+    f"stop?{WEB}": ("stop", "shop", ["web"]),
     "run?project=shop&service=migrate": ("run", "shop", "migrate"),
     f"silence?{WEB}&seconds=60": ("silence", 60, "shop", "web", ""),
     "silence?all=1&seconds=60": ("silence", 60, "", "", ""),
@@ -171,7 +171,7 @@ async def test_start_includes_stopped_dependencies_and_never_scales_a_running_se
     assert not running.client.calls
     assert "db: 2 replicas" in (await stopped.request("POST", f"/api/preview/start?{WEB}")).text
     assert (await stopped.request("POST", f"/api/apply/start?{WEB}")).status == 204
-    assert stopped.client.calls == [("scale", "shop", {"web": 3, "db": 2})]
+    assert stopped.client.calls == [("start", "shop", ["web", "db"])]
 
 
 @pytest.mark.parametrize(

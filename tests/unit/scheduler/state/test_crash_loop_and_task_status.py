@@ -13,8 +13,6 @@ from dray.cli.dashboard.core.list_pages import is_healthy, summarize_service_sta
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.status_and_explain import ExplainView
 from dray.cli.views.tasks import TasksView
-from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
-from dray.deploy.rollout.stability import CRASH_LOOP_TIMEOUT_S
 from dray.model import (
     AttemptReport,
     ConstraintOp,
@@ -44,6 +42,7 @@ from dray.node.agent.core.task_events import (
     WaitElapsed,
 )
 from dray.node.agent.core.task_transitions import apply_event
+from dray.scheduler.features.waits.core.stability import CRASH_LOOP_TIMEOUT_S
 from dray.scheduler.planning.reconcile import (
     ActionReason,
     ForgetTask,
@@ -67,6 +66,7 @@ from dray.views import (
     Rollout,
     RolloutState,
     Service,
+    WaitOutcome,
 )
 from dray.views.text import format_slot_counts
 from tests.support.builders import (
@@ -81,6 +81,7 @@ from tests.support.builders import (
     node_id,
     task_id,
 )
+from tests.support.waits import FedTracker
 
 ALWAYS = RestartPolicy(RestartCondition.ANY)
 CRASH = (ContainerExited(1),)
@@ -243,7 +244,7 @@ def test_planned_exits_and_reboots_are_no_crashes() -> None:
 
 def test_up_stops_waiting_with_a_crash_loop_outcome_after_the_timeout() -> None:
     """It never says converged, and ends after a minute."""
-    worker, progress = Worker(), RolloutTracker({"web": 1})
+    worker, progress = Worker(), FedTracker({"web": 1})
     worker.crash(12, 12, 12)
     began_s, lines = worker.now_s, []
     while worker.now_s - began_s < CRASH_LOOP_TIMEOUT_S:
@@ -263,7 +264,7 @@ def test_up_stops_waiting_with_a_crash_loop_outcome_after_the_timeout() -> None:
 
 def test_up_converges_with_a_warning_if_a_task_restarted_before_staying_up() -> None:
     """An application may exit until its database is there."""
-    worker, progress = Worker(), RolloutTracker({"web": 1})
+    worker, progress = Worker(), FedTracker({"web": 1})
     progress.apply_changes([ObjectChange(service=worker.service())])
     worker.crash(1, 1, 1)
     worker.now_s += 15
@@ -353,6 +354,23 @@ def test_history_has_earlier_containers_and_replaced_tasks() -> None:
     assert replaced.by_service == {}
 
 
+def test_history_keeps_a_removed_services_task_while_its_node_is_down() -> None:
+    """Its container may still run there, which `dray down` must report."""
+    task, node, replaced = task_id(1), node_id(2), ReplacedTasks()
+    snapshot = a_snapshot([], {2: [a_task(1)]})
+    drop = AssignmentStep(
+        ForgetTask(a_slot(), task, node, ActionReason.NODE_DOWN), (RemoveTaskEdit(node, task),)
+    )
+    for condition, steps, count in (
+        (NodeCondition.DOWN, [drop], 1),
+        (NodeCondition.DOWN, [], 1),
+        (NodeCondition.READY, [drop], 0),
+    ):
+        observed = ObservedState(nodes={node: NodeObservation(condition, 0.0)})
+        replaced.record_steps(snapshot, observed, steps, 0.0)
+        assert len(replaced.by_service.get(a_key(), ())) == count
+
+
 def test_a_service_says_that_it_waits_for_its_failover_delay() -> None:
     """An update waits for it too, so `up` must name it."""
     worker = Worker(a_service(dray=ServiceExtensions(failover_delay_s=600.0)))
@@ -382,7 +400,7 @@ def test_a_task_of_a_rebooted_node_is_not_shown_as_running() -> None:
 )
 def test_a_crash_after_an_update_fails_only_the_up_that_has_made_it(first, outcome):
     """The command still waits for another service, and the container is back at once."""
-    worker, progress = Worker(), RolloutTracker({"web": 1})
+    worker, progress = Worker(), FedTracker({"web": 1})
 
     def report(state):
         service = replace(worker.service(), rollout=Rollout(state, 0, 1))

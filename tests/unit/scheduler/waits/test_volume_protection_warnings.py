@@ -6,10 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from dray.deploy.volume_checks import STALE_PROBLEM_S, VERDICT_TIMEOUT_S, check_protection
-from dray.errors import Unavailable
 from dray.model import Mount, MountKind, ProjectSpec, VolumeSpec
-from dray.views import ListReplicatedVolumesResponse, Replica, ReplicatedVolume
+from dray.scheduler.features.waits.protection import (
+    STALE_PROBLEM_S,
+    VERDICT_TIMEOUT_S,
+    check_protection,
+)
+from dray.views import Replica, ReplicatedVolume
 from tests.support.builders import a_container, a_service
 
 PROTECTED = ReplicatedVolume("shop", "data", "shop_data", "n1", 2, (Replica("n2", 1.0),))
@@ -17,7 +20,7 @@ BROKEN = replace(PROTECTED, replicas=(), problem="it was not converted: n1 lacks
 
 
 class ScriptedClient:
-    """A client and its clock. It lists each state once, and then repeats the last one."""
+    """A cluster and its clock. It lists each state once, and then repeats the last one."""
 
     def __init__(self, *states):
         self.states, self.now_s = list(states), 0.0
@@ -30,12 +33,12 @@ class ScriptedClient:
         """Let time pass."""
         self.now_s += duration_s
 
-    async def list_replicated_volumes(self, _):
+    async def list_volumes(self):
         """Return or raise the next state."""
         state = self.states.pop(0) if len(self.states) > 1 else self.states[0]
         if isinstance(state, Exception):
             raise state
-        return ListReplicatedVolumesResponse(volumes=(state,) if state else ())
+        return (state,) if state else ()
 
     async def check(self, copies=2, replicas=1, wait=True):
         """Return the warnings about a project with one volume."""
@@ -45,7 +48,7 @@ class ScriptedClient:
             services=(a_service("db", replicas=replicas, container=container),),
             volumes=(VolumeSpec("data", "shop_data", copies=copies),),
         )
-        return await check_protection(self, project, wait=wait, clock=self)
+        return await check_protection(self.list_volumes, project, self, wait=wait)
 
 
 @pytest.mark.parametrize("options", [{"copies": 1}, {"replicas": 0}])
@@ -71,7 +74,6 @@ async def test_the_wait_ends_as_soon_as_the_volume_is_protected(states) -> None:
         (replace(PROTECTED, copies=3, activity="converting"), "2 of 3", VERDICT_TIMEOUT_S),
         (replace(PROTECTED, failover_obstacle="n2 is paused"), "n2 is paused", VERDICT_TIMEOUT_S),
         (replace(PROTECTED, needs_third_node=True), "needs a third node", 0.0),
-        (Unavailable("no leader"), "not confirmed: no leader", 0.0),
     ],
 )
 async def test_an_unprotected_volume_warns_with_the_cause_after_a_bounded_wait(

@@ -8,7 +8,9 @@ from typing import Final
 
 from dray.model import JOB_KINDS
 from dray.views import ChangeKind, RolloutState, Service, ServiceChange, SlotState
+from dray.views.text import join_truncated
 
+_NAMES_SHOWN_MAX: Final = 100
 _ROLLBACK_STATES: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
 
 
@@ -38,9 +40,11 @@ def describe_releases(
             if not is_undone and release is not _Release.JOB_DONE:  # no revert undoes a job's work
                 to_revert.append(change.service)
     lines = [
-        f"{kind.value}: {', '.join(sorted(names[kind]))}" for kind in _Release if kind in names
+        f"{kind.value}: {join_truncated(sorted(names[kind]), _NAMES_SHOWN_MAX)}"
+        for kind in _Release
+        if kind in names
     ]
-    if listed := ", ".join(sorted(to_revert)):
+    if listed := join_truncated(sorted(to_revert), _NAMES_SHOWN_MAX):
         lines.append(f"`dray revert -p {project}` returns {listed} to the previous release")
     return lines
 

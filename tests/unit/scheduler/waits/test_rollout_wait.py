@@ -7,13 +7,9 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.terminal.progress import (
-    REASON_DELAY_S,
     fit_to_screen,
     format_progress_cells,
-    hide_passing_reasons,
 )
-from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
-from dray.deploy.rollout.status_lines import LOG_QUIET_S
 from dray.model import (
     Canary,
     Dependency,
@@ -22,14 +18,26 @@ from dray.model import (
     ServiceMode,
     ServiceModeKind,
 )
-from dray.views import CanaryStatus, ObjectChange, Rollout, RolloutState, Service, SlotState
+from dray.scheduler.features.waits.core.progress import REASON_DELAY_S
+from dray.scheduler.features.waits.core.status_lines import LOG_QUIET_S
+from dray.views import (
+    CanaryStatus,
+    ObjectChange,
+    Rollout,
+    RolloutState,
+    Service,
+    SlotState,
+    WaitOutcome,
+    WriteKind,
+)
 from tests.support.builders import a_record, a_service
+from tests.support.waits import FedTracker
 from tests.unit.cli.views.builders import NOW_S, a_service_view
 
 
 def _log(*timeline: tuple[float, Service | None], revision: int = 1) -> list[str]:
     """Return the lines for a service's states at these times; None: a heartbeat."""
-    progress = RolloutTracker({"web": revision})
+    progress = FedTracker({"web": revision})
     return [
         line
         for now_s, service in timeline
@@ -38,7 +46,7 @@ def _log(*timeline: tuple[float, Service | None], revision: int = 1) -> list[str
 
 
 def _outcome(*services: Service, wanted: dict[str, int] | None = None) -> WaitOutcome:
-    progress = RolloutTracker(wanted or {"web": 2})
+    progress = FedTracker(wanted or {"web": 2})
     progress.apply_changes(ObjectChange(service=service) for service in services)
     return progress.outcome()
 
@@ -100,7 +108,7 @@ def test_an_update_awaiting_manual_promotion_is_not_waited_for() -> None:
     assert _outcome(by_degrees(moved), wanted={"web": 1}) is WaitOutcome.CONVERGED
     reverted = replace(by_degrees(moved), record=a_record(a_service(), revision=3))
     assert _outcome(reverted, wanted={"web": 3}) is WaitOutcome.PENDING
-    progress = RolloutTracker({"web": 2}, is_promotion=True)
+    progress = FedTracker({"web": 2}, kind=WriteKind.PROMOTION)
     progress.apply_changes([ObjectChange(service=by_degrees(held))])
     assert progress.outcome() is WaitOutcome.PENDING
     assert progress.total_canary_pause_s() == 120.0
@@ -109,13 +117,11 @@ def test_an_update_awaiting_manual_promotion_is_not_waited_for() -> None:
 def test_only_the_live_display_shows_requests_per_revision() -> None:
     """Lines do not: there would be one a second."""
     status = CanaryStatus(1, 2, 5, old_requests=950, old_errors=1, new_requests=50, new_errors=3)
-    progress = RolloutTracker({"web": 2})
+    progress = FedTracker({"web": 2})
     (line,) = progress.apply_changes([ObjectChange(service=by_degrees(status))])
     assert "failed" not in line
     (standing,) = progress.service_progress()
-    assert (
-        "failed requests: 3 of 50 with revision 2, 1 of 950 with revision 1" in standing.status_text
-    )
+    assert "failed requests: 3 of 50 with revision 2, 1 of 950 with revision 1" in standing.summary
 
 
 def test_the_wait_lasts_until_every_service_has_an_outcome() -> None:
@@ -130,7 +136,7 @@ def test_the_wait_lasts_until_every_service_has_an_outcome() -> None:
 
 def test_a_paused_update_outranks_a_rollback_in_the_outcome() -> None:
     """A paused update is worse than one that was rolled back."""
-    progress = RolloutTracker({"api": 1, "db": 1})
+    progress = FedTracker({"api": 1, "db": 1})
     back = a_service_view("api", rollout=RolloutState.ROLLED_BACK, state=SlotState.RUNNING)
     paused = a_service_view("db", rollout=RolloutState.PAUSED)
     progress.apply_changes(ObjectChange(service=service) for service in (back, paused))
@@ -245,7 +251,7 @@ def test_a_failed_update_is_logged_once_while_its_rollback_goes_on() -> None:
 
 def test_problems_are_listed_for_unconverged_services() -> None:
     """They are what the person reads when the time is over."""
-    progress = RolloutTracker({"web": 1, "db": 1})
+    progress = FedTracker({"web": 1, "db": 1})
     progress.apply_changes(
         [
             ObjectChange(service=a_service_view(problems=("no node has a GPU",))),
@@ -253,23 +259,22 @@ def test_problems_are_listed_for_unconverged_services() -> None:
         ]
     )
     assert progress.problem_lines() == ["web: no node has a GPU"]
-    progress.clear_state()
-    assert progress.problem_lines() == []
 
 
 def test_the_reason_for_a_wait_appears_once_it_is_long() -> None:
     """A log gets it once, even if nothing else changes."""
-    progress = RolloutTracker({"web": 1, "db": 1})
+    progress = FedTracker({"web": 1, "db": 1})
     blocked = a_service_view(problems=("no node has a GPU",))
     assert progress.apply_changes([ObjectChange(service=blocked)]) == []
+    for now_s, count in ((REASON_DELAY_S - 1, 0), (REASON_DELAY_S, 1)):
+        assert progress.apply_changes([], now_s) == []
+        assert len(progress.service_progress(is_final=False)[1].problems) == count
     assert progress.apply_changes([], LOG_QUIET_S) == [
         "web: 0 of 1 running, 1 starting; no node has a GPU"
     ]
     assert progress.apply_changes([], 2 * LOG_QUIET_S) == []
     unknown, web = progress.service_progress()
-    assert not hide_passing_reasons(web, REASON_DELAY_S - 1).problems
-    assert hide_passing_reasons(web, REASON_DELAY_S) == web
-    assert (unknown.service, unknown.ready_slots, unknown.status_text) == ("db", 0, "waits")
+    assert (unknown.service, unknown.ready_slots, unknown.summary) == ("db", 0, "waits")
     assert (web.ready_slots, web.desired_slots, web.problems) == (0, 1, ("no node has a GPU",))
     assert format_progress_cells(web, NOW_S) == (
         "web",
@@ -281,7 +286,7 @@ def test_the_reason_for_a_wait_appears_once_it_is_long() -> None:
 
 def test_a_failed_rollout_is_reported_with_its_reason() -> None:
     """Not that it is not so yet: it never will be."""
-    progress = RolloutTracker({"web": 2})
+    progress = FedTracker({"web": 2})
     failed = a_service_view(revision=2, rollout=RolloutState.PAUSED)
     assert failed.rollout is not None
     told = replace(failed.rollout, message="revision 2 failed at web.1: exit code 3")
@@ -304,7 +309,7 @@ def test_an_error_that_differs_only_by_source_port_is_not_reprinted() -> None:
 
 def test_pull_progress_updates_live_only_on_a_terminal() -> None:
     """A pipe gets one line if it takes long; a terminal sees the amount grow."""
-    progress = RolloutTracker({"web": 1})
+    progress = FedTracker({"web": 1})
     pulls = [
         "nginx:1.29",
         "nginx:1.29: 3 MB",
@@ -324,7 +329,7 @@ def test_pull_progress_updates_live_only_on_a_terminal() -> None:
 
 def test_the_remaining_monitor_time_is_shown_in_the_progress_row() -> None:
     """All run and only time is missing: a terminal says so, and how much is left."""
-    progress = RolloutTracker({"web": 1})
+    progress = FedTracker({"web": 1})
     watched = replace(a_service_view(), watched_until_unix_s=NOW_S + 2.3)
     assert progress.apply_changes([ObjectChange(service=watched)]) == []
     [web] = progress.service_progress()
@@ -335,7 +340,7 @@ def test_the_remaining_monitor_time_is_shown_in_the_progress_row() -> None:
 
 def test_problems_of_a_converged_service_are_still_reported() -> None:
     """A port that one node cannot open is no failure, and no secret."""
-    progress = RolloutTracker({"web": 1, "db": 1})
+    progress = FedTracker({"web": 1, "db": 1})
     told = ("not published on node n1: port 80/tcp is taken by another program",)
     web = a_service_view(is_converged=True, problems=told)
     progress.apply_changes([ObjectChange(service=web), ObjectChange(service=a_service_view("db"))])
@@ -347,7 +352,7 @@ def test_a_blocked_service_ends_the_wait_and_its_cause_is_named_first() -> None:
     """The dependency that has failed explains more than the service that waits for it."""
     api = replace(a_service_view("api"), blocked_reason="it depends on db, which has failed")
     assert _outcome(api, wanted={"api": 1}) is WaitOutcome.BLOCKED
-    progress = RolloutTracker({"api": 1, "db": 1})
+    progress = FedTracker({"api": 1, "db": 1})
     db = replace(a_service_view("db", state=SlotState.FAILED), failed=1)
     progress.apply_changes([ObjectChange(service=api), ObjectChange(service=db)])
     assert progress.outcome() is WaitOutcome.FAILED
@@ -370,7 +375,7 @@ def test_ignores_ports_treats_a_service_with_taken_ports_as_converged(
     web = a_service_view(state=SlotState.RUNNING, problems=("not published on node n1: in use",))
     web = replace(web, blocked_reason="in use", unpublished_nodes=1, has_only_port_problems=True)
     web = replace(web, **changes)
-    progress = RolloutTracker({"web": 1}, ignores_ports=True)
+    progress = FedTracker({"web": 1}, ignores_ports=True)
     progress.apply_changes([ObjectChange(service=web)])
     assert progress.outcome() is outcome
 
@@ -379,7 +384,7 @@ def test_update_progress_counts_updated_replicas() -> None:
     """All replicas run all the time; how many of the old ones are left is what matters."""
     service = a_service_view(revision=2, state=SlotState.RUNNING)
     rollout = Rollout(RolloutState.RUNNING, 1, 2, updated=2, total=4)
-    progress = RolloutTracker({"web": 2})
+    progress = FedTracker({"web": 2})
     lines = []
     for updated in range(3):  # a log gets the count only now and then
         view = replace(service, rollout=replace(rollout, updated=updated), desired=4)
@@ -392,7 +397,7 @@ def test_update_progress_counts_updated_replicas() -> None:
 def test_a_completed_task_of_a_non_job_service_gets_a_note_that_it_is_restarted() -> None:
     """A job in a file with `deploy:` runs forever unless it says otherwise."""
     service = a_service_view(state=SlotState.COMPLETED)
-    progress = RolloutTracker({"web": 1})
+    progress = FedTracker({"web": 1})
     (line,) = progress.apply_changes([ObjectChange(service=service)])
     assert "restarted" in line
     assert "restarted" in progress.problem_lines()[0]
@@ -404,7 +409,7 @@ def test_a_completed_task_of_a_non_job_service_gets_a_note_that_it_is_restarted(
 def test_a_small_terminal_hides_finished_services_first() -> None:
     """Services that are waited for keep their lines, and long reasons are folded and cut."""
     names = [f"s{number}" for number in range(9)]
-    progress = RolloutTracker(dict.fromkeys([*names, "web"], 1))
+    progress = FedTracker(dict.fromkeys([*names, "web"], 1))
     done = [ObjectChange(service=a_service_view(name, is_converged=True)) for name in names]
     reason = "its health check failed: " + "connection refused " * 9
     progress.apply_changes([*done, ObjectChange(service=a_service_view(problems=(reason,)))])
@@ -419,7 +424,7 @@ def test_a_small_terminal_hides_finished_services_first() -> None:
 
 def test_crashes_of_the_replaced_revision_give_no_warning() -> None:
     """The old container of a crash loop goes on crashing while `dray revert` waits."""
-    progress = RolloutTracker({"web": 2})
+    progress = FedTracker({"web": 2})
     for restarts in (7, 8, 0):
         service = a_service_view(revision=2, is_converged=not restarts)
         slots = (replace(service.slots[0], restarts=restarts),)

@@ -1,4 +1,4 @@
-"""Words the progress of a service, and decides which of its changes a log gets. Pure.
+"""Words the progress of a service, and decides which of its changes a log gets.
 
 A log gets a failure at once, and only once. It gets the reason for a wait when that has lasted for
 `LOG_QUIET_S`, because most reasons pass by themselves within a second.

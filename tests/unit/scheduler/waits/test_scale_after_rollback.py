@@ -6,10 +6,18 @@ from dataclasses import replace
 
 import pytest
 
-from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
-from dray.deploy.rollout.stability import CRASH_LOOP_TIMEOUT_S
 from dray.model import Health
-from dray.views import ObjectChange, RolloutState, SlotState, SlotStateCount, Task
+from dray.scheduler.features.waits.core.stability import CRASH_LOOP_TIMEOUT_S
+from dray.views import (
+    ObjectChange,
+    RolloutState,
+    SlotState,
+    SlotStateCount,
+    Task,
+    WaitOutcome,
+    WriteKind,
+)
+from tests.support.waits import FedTracker
 from tests.unit.cli.views.builders import a_service_view, a_task_view
 
 SERVICE = replace(
@@ -25,8 +33,8 @@ def _second_task(**report_fields: object) -> Task:
     return replace(task, observed=replace(task.observed, **report_fields))
 
 
-def _scaling(*tasks: Task, service=SERVICE) -> RolloutTracker:
-    progress = RolloutTracker({"web": 3}, is_scaling=True)
+def _scaling(*tasks: Task, service=SERVICE) -> FedTracker:
+    progress = FedTracker({"web": 3}, kind=WriteKind.SCALING)
     progress.apply_changes(
         [ObjectChange(service=service), *(ObjectChange(task=task) for task in tasks)]
     )
@@ -63,10 +71,11 @@ def test_a_starting_unhealthy_or_crashing_replica_keeps_the_wait_pending(second:
 
 def test_a_replica_without_a_health_check_must_stay_up_for_the_monitor_period() -> None:
     """A restart begins the monitor period again."""
-    progress = _scaling(a_task_view(1), _second_task(health=Health.NONE))
+    progress = _scaling(a_task_view(1), _second_task(health=Health.NONE, started_unix_s=0.0))
     assert progress.outcome() is WaitOutcome.PENDING
     progress.apply_changes(
-        [ObjectChange(task=_second_task(health=Health.NONE, attempt=3))], MONITOR_S
+        [ObjectChange(task=_second_task(health=Health.NONE, attempt=3, started_unix_s=MONITOR_S))],
+        MONITOR_S,
     )
     assert progress.outcome() is WaitOutcome.PENDING
     progress.apply_changes([], 2 * MONITOR_S)

@@ -1,6 +1,6 @@
 """What a failed deployment says about the release of each service."""
 
-from dray.deploy.rollout.releases import describe_releases
+from dray.scheduler.features.waits.core.releases import describe_releases
 from dray.views import (
     ChangeKind,
     Rollout,

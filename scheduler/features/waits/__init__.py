@@ -1,0 +1,1 @@
+"""Waits for the result of a write, and decides its outcome."""

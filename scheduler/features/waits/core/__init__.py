@@ -1,0 +1,1 @@
+"""Judges the progress of a wait. Pure."""
