@@ -89,7 +89,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         const="always",
         default="",
         metavar="always|missing|never",
-        help="resolve tags again, and update services whose image has changed; "
+        help="resolve tags again, and update services whose image has changed. "
+        "With --build, also pull base images. "
         "`missing` keeps the deployed images whatever `pull_policy` says, "
         "and `never` also fails if no node has an image",
     )

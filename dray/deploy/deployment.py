@@ -47,7 +47,6 @@ lazy from dray.deploy.git_commit import read_commit
 lazy from dray.deploy.images.build_graph import (
     link_builds,
     order_builds_by_dependency,
-    read_dockerfile,
 )
 lazy from dray.deploy.images.building import build_images, fetch_targets, use_shared_images
 lazy from dray.deploy.images.docker_client import list_compose_volumes
@@ -112,7 +111,7 @@ class Deployment:
             self.report_file_notices()  # an unset variable may be the cause
             raise _build_compose_error(loaded.refusals)
         if loaded.builds:
-            builds = link_builds(loaded.builds, environment, read_dockerfile)
+            builds = link_builds(loaded.builds)
             self.loaded = dataclasses.replace(loaded, builds=builds)
         self._written = self.loaded  # as `prepare` has found it
         self.directory = request.project_directory or os.path.dirname(request.files[0])

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 
 from dray.model import AttemptReport, SlotKey
 from dray.names import TaskId
+from dray.views.alerts import Diagnosis
 from dray.views.deployments import PendingExplanation
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.jobs import Job
 from dray.views.logs import LogLine
-from dray.views.problems import Diagnosis
 from dray.views.scaling import ServiceScaling
 from dray.views.services import Service
 from dray.views.tasks import Task

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from dray.addresses import HostPort
 from dray.model import ClusterRecord, Epoch, NetworkEncryption, NodeCondition
 from dray.names import NodeId, SchedulerId
+from dray.views.alerts import Diagnosis
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.ingress import CertificateStatus
-from dray.views.problems import Diagnosis
 from dray.views.slots import SlotStateCount
 from dray.views.upgrades import Upgrade
 

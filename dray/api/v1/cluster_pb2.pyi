@@ -698,7 +698,11 @@ class _VerdictEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Verdict.Value
     """No problem is known, but there is no leader, or some nodes have not reported."""
 
 class Verdict(_Verdict, metaclass=_VerdictEnumTypeWrapper):
-    """Whether all is well."""
+    """python module: dray.views.alerts
+    Defines API messages for diagnoses, alerts, silences and support reports.
+
+    Whether all is well.
+    """
 
 VERDICT_UNSPECIFIED: Verdict.ValueType  # 0
 """Not set."""
@@ -14559,7 +14563,7 @@ Global___ListDnsNamesResponse: _TypeAlias = ListDnsNamesResponse  # noqa: Y015
 @_typing.final
 class NextAction(_message.Message):
     """python module: dray.views.problems
-    Defines API responses about problems, and about the alerts that report them.
+    Defines API responses about problems.
 
     A command that helps with a problem, with its target for those who offer it as a button.
     """
@@ -14825,11 +14829,7 @@ Global___Diagnosis: _TypeAlias = Diagnosis  # noqa: Y015
 
 @_typing.final
 class AlertTarget(_message.Message):
-    """python module: dray.views.alert_targets
-    Defines the URLs that are notified of problems.
-
-    A URL that is notified of problems. The URL is a secret, and is never returned.
-    """
+    """A URL that is notified of problems. The URL is a secret, and is never returned."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -14877,10 +14877,7 @@ Global___AlertTarget: _TypeAlias = AlertTarget  # noqa: Y015
 
 @_typing.final
 class Silence(_message.Message):
-    """python module: dray.views.problems
-
-    Keeps problems out of alerts for a time. With neither project nor node, it covers all.
-    """
+    """Keeps problems out of alerts for a time. With neither project nor node, it covers all."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

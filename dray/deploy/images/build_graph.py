@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -34,15 +34,12 @@ def read_dockerfile(path: str) -> str:
         return ""
 
 
-def link_builds(
-    builds: Sequence[Build], environment: Mapping[str, str], read: Callable[[str], str]
-) -> tuple[Build, ...]:
-    """Return the builds with their `bases`; `read` returns the text of a Dockerfile."""
+def link_builds(builds: Sequence[Build]) -> tuple[Build, ...]:
+    """Return the builds with their `bases`; blocks."""
     builders = {full_name(build.image): build.service for build in builds}
     linked = []
     for build in builds:
-        images = list_bases_of(build, read, environment)
-        bases = {builders.get(full_name(image), "") for image in images}
+        bases = {builders.get(full_name(image), "") for image in list_bases_of(build)}
         bases.update(list_context_services(build))
         linked.append(replace(build, bases=tuple(sorted(bases - {"", build.service}))))
     return tuple(linked)
@@ -55,14 +52,10 @@ def list_context_services(build: Build) -> list[str]:
     return [name for kind, _, name in parts if kind == "service"]
 
 
-def list_bases_of(
-    build: Build,
-    read: Callable[[str], str] = read_dockerfile,
-    environment: Mapping[str, str] | None = None,
-) -> list[str]:
+def list_bases_of(build: Build) -> list[str]:
     """Return the images that a build starts, copies or mounts from; blocks."""
     contexts: Any = build.options.get("additional_contexts") or {}
-    inputs = _read_inputs(build, read, environment or {})
+    inputs = _read_inputs(build)
     named = (image for image in list_base_images(*inputs) if image not in contexts)
     given = (str(context).partition(_IMAGE_CONTEXT_PREFIX)[2] for context in contexts.values())
     return [image for image in (*named, *given) if image not in ("", "scratch")]
@@ -73,7 +66,7 @@ def find_final_base(build: Build, builds: Sequence[Build]) -> str:
 
     If another of the builds makes that image, the base is that build's.
     """
-    stages = list(_parse_dockerfile(*_read_inputs(build, read_dockerfile, {})))
+    stages = list(_parse_dockerfile(*_read_inputs(build)))
     target = str(build.options.get("target") or "").lower()
     chosen = [item for item in stages if item.stage is not None and target in ("", item.stage)]
     base = chosen[-1].image if chosen else ""
@@ -87,16 +80,13 @@ def find_final_base(build: Build, builds: Sequence[Build]) -> str:
     return "" if base == "scratch" else base
 
 
-def _read_inputs(
-    build: Build, read: Callable[[str], str], environment: Mapping[str, str]
-) -> tuple[str, dict[str, str]]:
+def _read_inputs(build: Build) -> tuple[str, dict[str, str]]:
     """Return a build's Dockerfile and arguments."""
     options: Mapping[str, Any] = build.options
     path = posixpath.join(options.get("context") or ".", options.get("dockerfile") or "Dockerfile")
     given = options.get("args") or {}
-    arguments = {name: environment[name] for name in given if name in environment}
-    arguments |= {name: str(value) for name, value in given.items() if value is not None}
-    return options.get("dockerfile_inline") or read(path), arguments
+    arguments = {name: str(value) for name, value in given.items() if value is not None}
+    return options.get("dockerfile_inline") or read_dockerfile(path), arguments
 
 
 def list_base_images(dockerfile: str, arguments: Mapping[str, str]) -> list[str]:
