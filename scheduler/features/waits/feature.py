@@ -44,6 +44,7 @@ HEARTBEAT_INTERVAL_S: Final = 5.0
 EXPLAIN_TIMEOUT_S: Final = 5.0  # short: the user has already waited out the command's timeout
 SERVICES_SHOWN_MAX: Final = 3  # they fit a terminal, and the first is usually the cause
 LOG_TAIL_LINES: Final = 5
+_ADDRESSES_MAX: Final = 1_000
 _TICK_S: Final = 1.0  # time alone ends a monitor period, or makes a reason worth showing
 _PAUSE_MIN_S: Final = 0.01  # changes that come together are judged together
 _THROTTLE_FACTOR: Final = 4.0  # a wait pauses for so many times as long as judging takes
@@ -167,7 +168,7 @@ class WaitHandler(Handlers):
             warnings += endings.list_port_warnings(listed.diagnosis, project)
         addresses = await self._states.run_in_thread_if_large(
             await fetch_state(self._app, query.project) if old_leader else self._states.current(),
-            lambda state: tuple(islice(endings.list_addresses(state, project), LINES_MAX)),
+            lambda state: tuple(islice(endings.list_addresses(state, project), _ADDRESSES_MAX)),
         )
         warnings = [*result.warnings, *warnings][:LINES_MAX]
         return replace(result, warnings=tuple(warnings), addresses=addresses)

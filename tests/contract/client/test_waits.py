@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from dataclasses import replace
 
 import pytest
 
+from dray.cli.base.exit_status import ExitCode
 from dray.deploy.waiting import wait_for_result
 from dray.errors import InvalidRequest, Unimplemented
 from dray.model import ConstraintOp, NodeCondition, Placement, PlacementConstraint
@@ -16,6 +18,7 @@ from dray.scheduler.state.peers import Peers
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.interface import Delete
 from dray.views import ServiceAction, WaitGoal, WaitOutcome, WaitQuery, WriteKind
+from tests.contract.client.commands import run
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.contract.client.tenants import two_tenants
 from tests.contract.sync.rig import FENCE, run_in_background
@@ -112,6 +115,19 @@ async def test_a_project_that_was_deployed_anew_during_an_outage_is_another_one(
     assert result.outcome is WaitOutcome.REMOVED
 
 
+async def test_a_project_counts_as_removed_only_once_its_record_is_gone():
+    """A caller that does not know its write's revision may be ahead of the leader."""
+    async with cluster() as made, made.client() as client:
+
+        async def act():
+            await client.remove_project("shop")
+            await made.write(Delete(keys.project_key("shop")))
+
+        await client.apply_project(WEB)
+        result = await interrupt(client, WaitQuery("shop", goal=WaitGoal.REMOVED), act)
+    assert result.outcome is WaitOutcome.CONVERGED
+
+
 async def test_a_stop_fails_if_its_service_is_started_again():
     """Its container has never ended."""
     async with cluster() as made, made.client() as client:
@@ -172,6 +188,22 @@ async def test_a_follower_waits_and_stops_for_a_leader_that_lacks_the_calls(monk
         reply = await client.control_services("shop", ServiceAction.STOP)
     assert result.outcome is WaitOutcome.CONVERGED
     assert [change.service for change in reply.services] == ["web"]
+
+
+async def test_an_attached_up_does_not_take_the_exit_code_of_another_release(tmp_path, capsys):
+    """It leaves that release running."""
+    file = tmp_path / "compose.yaml"
+    await asyncio.to_thread(file.write_text, "name: shop\nservices: {web: {image: 'web:1'}}")
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        words = ("up", "-f", str(file), "--exit-code-from", "web")
+        attached, mirror = asyncio.create_task(run(made, tmp_path, *words)), made.first.mirror
+        while "shop" not in mirror.snapshot.projects:
+            await mirror.wait_changed(mirror.snapshot.revision)
+        await client.apply_project(project_of(a_service("web", image="web:2")))
+        assert await attached == ExitCode.REFUSED
+        assert not (await client.get_service("shop", "web")).service.record.spec.is_stopped
+    assert "shop/web was changed by somebody else meanwhile" in capsys.readouterr().err
 
 
 async def test_without_a_leader_only_the_timeout_ends_a_wait():

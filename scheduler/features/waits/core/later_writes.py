@@ -10,8 +10,9 @@ from typing import Final
 from dray.cluster.revisions import has_same_content
 from dray.model import EventKind, ServiceKey, ServiceRecord, ServiceRevision
 from dray.scheduler.state.core.changes import list_revision_changes
+from dray.scheduler.state.core.lookup import refuse_if_unreadable
 from dray.scheduler.store.core.events import events_newest_first
-from dray.scheduler.store.core.keys import service_key
+from dray.scheduler.store.core.keys import project_key, service_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
     ChangeKind,
@@ -24,6 +25,7 @@ from dray.views import (
 )
 from dray.views.text import RESTART_PATH, format_difference
 
+ENDING_GOALS: Final = (WaitGoal.STOPPED, WaitGoal.REMOVED)
 _UNKNOWN_USER: Final = "somebody else"
 _REPLICAS_PATH: Final = "deploy.replicas"
 
@@ -42,18 +44,27 @@ class LaterWrites:
 
     def find_failure(self, snapshot: Snapshot) -> WaitResult | None:
         """Return the result if the write has been undone."""
+        refuse_if_unreadable(snapshot, project=self._query.project)  # that is no removal
         query, project = self._query, snapshot.projects.get(self._query.project)
         if project is not None:
             self.project_created_unix_s = self.project_created_unix_s or project.created_unix_s
         is_kept = project is not None and not project.is_removing
         is_kept &= project is not None and project.created_unix_s == self.project_created_unix_s
-        awaits_end = query.goal in (WaitGoal.STOPPED, WaitGoal.REMOVED)
-        if query.changes and not (is_kept or awaits_end):
+        if query.changes and not (is_kept or query.goal in ENDING_GOALS):
             by = _find_remover(snapshot, query.project)
             text = f"project {query.project} was removed by {by} meanwhile"
             return WaitResult(WaitOutcome.REMOVED, text)
         failures = (self._check_service(snapshot, change) for change in query.changes)
         return next(filter(None, failures), None)
+
+    def is_project_gone(self, snapshot: Snapshot) -> bool:
+        """Return whether a removal has ended; a later project may have the name already."""
+        name = self._query.project
+        if (project := snapshot.projects.get(name)) is None:
+            return True
+        is_later = 0 < self._query.revision < snapshot.mod_revisions[project_key(name)]
+        is_other = project.created_unix_s != self.project_created_unix_s
+        return is_other or (is_later and not project.is_removing)
 
     def _check_service(self, snapshot: Snapshot, change: ServiceChange) -> WaitResult | None:
         key = ServiceKey(self._query.project, change.service)
@@ -67,7 +78,7 @@ class LaterWrites:
         if change.kind is ChangeKind.KEPT:
             return None
         if newest is None:
-            awaits_end = change.kind is ChangeKind.REMOVED or self._query.goal is WaitGoal.STOPPED
+            awaits_end = change.kind is ChangeKind.REMOVED or self._query.goal in ENDING_GOALS
             return None if awaits_end else fail(WaitOutcome.REMOVED, "removed")
         if not change.revision or newest.revision == change.revision:
             return None

@@ -10,7 +10,7 @@ from dray.views.waits import DEFAULT_WAIT_S
 
 from dray.model import PORT_TIMEOUT_S, ServiceKey
 from dray.scheduler.features.waits.core import stops
-from dray.scheduler.features.waits.core.later_writes import LaterWrites
+from dray.scheduler.features.waits.core.later_writes import ENDING_GOALS, LaterWrites
 from dray.scheduler.features.waits.core.progress import RolloutTracker
 from dray.scheduler.features.waits.core.releases import describe_releases
 from dray.scheduler.state.core.cluster import ClusterState
@@ -31,7 +31,7 @@ from dray.views import (
 from dray.views.text import join_truncated, pluralize
 
 BLOCKED_RECHECK_S: Final = 2.0  # nodes probe a busy port every second, which may just be free
-LINES_MAX: Final = 1_000  # of each list in a response
+LINES_MAX: Final = 300  # of each list of texts in a response, so that it fits a message
 _NAMES_SHOWN_MAX: Final = 20
 _RETRY: Final = ("dray up", "once the cause is fixed")
 _EXPLAIN: Final = ("dray explain {}", "says why")
@@ -148,7 +148,7 @@ class Wait:
             if record is not None and name not in services:
                 services[name] = self._check_placement(state, state.service_view(record))
                 queue += (dependency.service for dependency in record.spec.depends_on)
-        if self._query.goal is WaitGoal.STOPPED:  # a removal stops a service too
+        if self._query.goal in ENDING_GOALS:  # a removal stops a service too
             for name in self._wanted.keys() - services.keys():
                 self._removed.append(name)
                 del self._wanted[name]
@@ -198,8 +198,7 @@ class Wait:
         left = sum(len(state.task_index.tasks_of_service(key)) for key in self._list_removed(state))
         what = f"{pluralize(left, 'container')} still stopping" if left else "cleaning up"
         if self._is_whole:
-            project = state.snapshot.projects.get(self._query.project)
-            if project is not None and project.is_removing:
+            if not self._later_writes.is_project_gone(state.snapshot):
                 return None, f"project {self._query.project}: {what}"
         elif left:
             return None, f"{join_truncated(self._removed, _NAMES_SHOWN_MAX)}: {what}"
@@ -218,7 +217,7 @@ class Wait:
             )
         hooks = self._list_failed_hooks(state)
         result = WaitResult(WaitOutcome.CONVERGED, warnings=tuple(warnings), failed_hooks=hooks)
-        needs_hooks = query.goal in (WaitGoal.STOPPED, WaitGoal.REMOVED)
+        needs_hooks = query.goal in ENDING_GOALS
         if refused := [f"{name} has no container: {text}" for name, text in uncreated if text]:
             outcome, texts = WaitOutcome.FAILED, refused
         elif texts := stops.describe_unconfirmed(state, self._unconfirmed):
