@@ -161,7 +161,7 @@ class WaitResult:
         message: One sentence on a failure; empty after a success.
         service: The service that is to blame for a failure; empty: none is.
         reasons: What has kept services from their goal, each as "service: reason"; at most 1,000.
-        logged_reasons: Those of `reasons` that the progress lines have had.
+        logged_reasons: The `reasons` that the progress lines have had.
         actions: What a user can do about a failure.
         problems: The main problem of each of the first three services that have failed.
         log_tail: The last output of those services, each under a line that names its task.

@@ -18,6 +18,7 @@ BACKOFF: Final = re.compile(
 # The time, compared with a local variable.
 DEADLINE: Final = re.compile(r"(?:monotonic|monotonic_s|time)\(\)(?: - \w+ [<>]| [<>]=? \w+_s\b)")
 EXCEPTIONS: Final = {
+    ("waits.py", "wait"): "it reconnects with a back-off, until a deadline that the leader moves",
     ("runner.py", "follow"): "its interval and its deadline change with the operation",
     ("calls.py", "_attempt_timeout_s"): "a timeout that grows without a cap, not a delay",
     ("calls.py", "call_with_failover"): "the timeout of a connection grows, not a delay",

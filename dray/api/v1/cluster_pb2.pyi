@@ -7139,7 +7139,7 @@ class WaitResult(_message.Message):
 
     @_builtins.property
     def logged_reasons(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those of `reasons` that the progress lines have had."""
+        """The `reasons` that the progress lines have had."""
 
     @_builtins.property
     def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___NextAction]:

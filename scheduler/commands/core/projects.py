@@ -41,10 +41,10 @@ from dray.scheduler.commands.core.rules.autoscaled_replicas import (
 )
 from dray.scheduler.commands.core.rules.backups import with_merged_backups
 from dray.scheduler.commands.core.rules.checks import (
-    REPLICAS_MAX,
     check_encrypted_networks,
     check_project,
     check_replica_capacity,
+    check_scalable,
 )
 from dray.scheduler.commands.core.rules.compose_names import choose_source
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
@@ -790,7 +790,7 @@ def _scale_edits(
     edits = {}
     for name, wanted in sorted(replicas.items()):
         old = find_service(snapshot, project, name).spec
-        _check_scalable(old, wanted, is_stop=is_stop)
+        check_scalable(old, wanted, is_stop=is_stop)
         check_autoscale_bounds(old, wanted)
         spec = old.scaled(wanted)
         check_replica_capacity(snapshot, project, [spec], snapshot.projects[project].spec.networks)
@@ -807,26 +807,6 @@ def _scale_edits(
                 stays_stopped=stays_stopped,
             )
     return edits
-
-
-def _check_scalable(spec: ServiceSpec, replicas: int, *, is_stop: bool) -> None:
-    is_switched = spec.is_stopped or (is_stop and not replicas and spec.is_stoppable)
-    if not (spec.is_scalable or is_switched):
-        kind = spec.mode.kind.name.lower().replace("_", "-")
-        raise FailedPrecondition(
-            f"service {spec.name} is {kind}, only replicated services can be scaled",
-            hint="change deploy.mode in the file",
-        )
-    if not 0 <= replicas <= REPLICAS_MAX:
-        raise InvalidRequest(
-            f"{replicas} replicas of {spec.name}: the number must be from 0 to {REPLICAS_MAX}",
-            context={"field": "replicas"},
-        )
-    if spec.dray.singleton and replicas > 1:
-        raise FailedPrecondition(
-            f"service {spec.name} is a singleton, which runs one copy",
-            hint="remove x-dray.singleton from the file",
-        )
 
 
 def restart_services(

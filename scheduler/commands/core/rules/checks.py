@@ -207,3 +207,24 @@ def check_plain_node_allowed(cluster: ClusterRecord) -> None:
             "this cluster encrypts the traffic between its nodes, and this host cannot",
             context={"field": "cannot_encrypt"},
         )
+
+
+def check_scalable(spec: ServiceSpec, replicas: int, *, is_stop: bool) -> None:
+    """Refuse a number of replicas that a service cannot have."""
+    is_switched = spec.is_stopped or (is_stop and not replicas and spec.is_stoppable)
+    if not (spec.is_scalable or is_switched):
+        kind = spec.mode.kind.name.lower().replace("_", "-")
+        raise FailedPrecondition(
+            f"service {spec.name} is {kind}, only replicated services can be scaled",
+            hint="change deploy.mode in the file",
+        )
+    if not 0 <= replicas <= REPLICAS_MAX:
+        raise InvalidRequest(
+            f"{replicas} replicas of {spec.name}: the number must be from 0 to {REPLICAS_MAX}",
+            context={"field": "replicas"},
+        )
+    if spec.dray.singleton and replicas > 1:
+        raise FailedPrecondition(
+            f"service {spec.name} is a singleton, which runs one copy",
+            hint="remove x-dray.singleton from the file",
+        )

@@ -22,11 +22,13 @@ from dray.views import (
     ChangeKind,
     ListNodesResponse,
     ListServicesResponse,
-    ObjectChange,
     PendingExplanation,
-    RolloutState,
+    RemoveProjectResponse,
     ServiceChange,
-    WatchResponse,
+    WaitOutcome,
+    WaitQuery,
+    WaitResponse,
+    WaitResult,
 )
 from tests.support.builders import a_slot
 from tests.unit.cli.swarm.fakes import Clock
@@ -87,22 +89,14 @@ class FakeClusters:
         changes = tuple(ServiceChange(name, ChangeKind.CREATED, 1) for name in names)
         return ApplyProjectResponse(services=changes)
 
-    async def watch(self, *_: object, **__: object) -> AsyncGenerator[WatchResponse]:
-        """Tell how all services are, once."""
+    async def wait(self, query: WaitQuery) -> AsyncGenerator[WaitResponse]:
+        """Report the result at once."""
         if self._broken_by is not None and self.log[-2:-1] == ["Swarm stops db"]:
             raise self._broken_by
-        yield WatchResponse(
-            changes=tuple(
-                ObjectChange(
-                    service=a_service_view(
-                        name,
-                        is_converged=name != self._ill,
-                        rollout=RolloutState.PAUSED if name == self._ill else None,
-                    )
-                )
-                for name in self._running
-            )
-        )
+        result = WaitResult(WaitOutcome.CONVERGED)
+        if any(change.service == self._ill for change in query.changes):
+            result = WaitResult(WaitOutcome.PAUSED, f"the update of {self._ill} has stopped")
+        yield WaitResponse(result=result)
 
     async def list_nodes(self) -> ListNodesResponse:
         """Return no node with a fault."""
@@ -112,14 +106,11 @@ class FakeClusters:
         """Return what runs."""
         return ListServicesResponse(services=tuple(map(a_service_view, sorted(self._running))))
 
-    async def remove_project(self, project: str) -> None:
-        """End all of it; the next watch tells that."""
+    async def remove_project(self, project: str) -> RemoveProjectResponse:
+        """End all of it."""
         self.log.append(f"dray ends {project}")
         self._running.clear()
-        self.watch = self._gone  # type: ignore[method-assign]
-
-    async def _gone(self, *_: object, **__: object) -> AsyncGenerator[WatchResponse]:
-        yield WatchResponse(is_complete=True)
+        return RemoveProjectResponse()
 
 
 async def moved(
