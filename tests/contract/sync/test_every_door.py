@@ -14,8 +14,14 @@ from dray.errors import DrayError
 from dray.model import Mount, MountKind
 from dray.scheduler.state.core.lookup import project_spec
 from dray.scheduler.store.core.releases import get_release_number
-from dray.views import ImageInfo, SyncState
-from tests.contract.client import test_takeovers as takeovers
+from dray.views import (
+    ChangedFiles,
+    ComposeContainer,
+    ComposeReport,
+    ComposeSetup,
+    ImageInfo,
+    SyncState,
+)
 from tests.contract.client.commands import OLD_DIGEST, run_command
 from tests.contract.client.rig import with_nodes
 from tests.contract.docker_api.http_calls import call_api
@@ -24,6 +30,7 @@ from tests.contract.sync.rig import sync_rig
 from tests.support.builders import node_id
 from tests.support.fakes.recording_engine import EngineDouble
 from tests.support.servers.git import GitRemote
+from tests.unit.dray.compose.loading import load_project
 
 pytestmark = [pytest.mark.usefixtures("loader_in_thread"), pytest.mark.slow]
 DATA = "/var/lib/postgresql/data"
@@ -159,17 +166,19 @@ async def test_every_door_for_files_refuses_a_secret_without_a_value(door, tmp_p
 
 async def use_apply_project(rig, _directory):
     """The Swarm import makes this call too."""
-    spec = await asyncio.to_thread(takeovers.load_project, json.dumps(DATABASE))
+    spec = await asyncio.to_thread(load_project, json.dumps(DATABASE))
     return (await rig.client.apply_project(spec)).header.warnings
 
 
 async def use_import(rig, _directory):
     """The plan has the warnings."""
-    nodes = takeovers.Rig(rig.made, rig.client)
-    data = Mount(MountKind.VOLUME, "shop_data", DATA)
-    nodes.containers = (takeovers.a_container("db", "postgres", data),)
-    plan = await nodes.start(json.dumps(DATABASE), Write(dry_run=True))
-    await nodes.start(json.dumps(DATABASE), accepts_differences=True)
+    mounts = (Mount(MountKind.VOLUME, "shop_data", DATA),)
+    setup = ComposeSetup("postgres", OLD_DIGEST, mounts=mounts, changed_files=ChangedFiles())
+    container = ComposeContainer("db", "shop-db-1", "db", 1, True, True, setup=setup)
+    rig.made.first.relays.scripts[node_id(2)] = [ComposeReport(containers=(container,))]
+    spec = await asyncio.to_thread(load_project, json.dumps(DATABASE))
+    plan = await rig.client.start_takeover(spec, "n2", Write(dry_run=True))
+    await rig.client.start_takeover(spec, "n2", accepts_differences=True)
     return plan.header.warnings
 
 
