@@ -77,6 +77,10 @@ class ClientLimits:
 DEFAULT_LIMITS: Final = ClientLimits()
 
 
+class _StatusLostError(Exception):
+    """A call has ended while its requests were sent, and gRPC does not tell why."""
+
+
 class Channels:
     """Channels to schedulers, of which one is in use."""
 
@@ -332,15 +336,21 @@ class Channels:
             if self._is_closed:
                 raise Unavailable("the client is closed", retryable=False)
             index, started_s = self._current_index, self._clock.monotonic_s()
-            call = self.open(method, reply_type, is_reply_stream=True)
+            # If the call has ended before a `write`, gRPC replaces its status by an internal error.
+            # A call that begins with its only request keeps the status.
+            only, unsent = (requests[0], ()) if len(requests) == 1 else (None, requests)
+            call = self.open(method, reply_type, is_reply_stream=True, only_request=only)
             try:
-                exchange = self._exchange_once(call, requests, on_reply, timeout_s)
+                exchange = self._exchange_once(call, unsent, on_reply, timeout_s)
                 replies: list[ReplyT] = await self._await_reply(
                     asyncio.create_task(exchange, name=method), index
                 )
             except TimeoutError:
                 self.fail_over()
                 raise _timeout_error(self._hosts[index]) from None
+            except _StatusLostError:
+                self.fail_over()
+                raise Unavailable(f"{self._hosts[index]} has ended the upload") from None
             except grpc.aio.AioRpcError as failure:
                 raise self._handle_failure(failure, index) from failure
             finally:
@@ -368,7 +378,8 @@ class Channels:
     ) -> list[Any]:
         replies = []
         async with asyncio.timeout(timeout_s) as timeout:
-            await _send_requests(call, requests)
+            if requests:
+                await _send_requests(call, requests)
             async for reply in call:
                 self._has_any_responded = True
                 replies.append(reply)
@@ -377,19 +388,27 @@ class Channels:
         return replies
 
     def open[ReplyT: Message](
-        self, method: str, reply_type: type[ReplyT], *, is_reply_stream: bool
+        self,
+        method: str,
+        reply_type: type[ReplyT],
+        *,
+        is_reply_stream: bool,
+        only_request: Message | None = None,
     ) -> Any:
-        """Open a client-streaming call to the current scheduler."""
+        """Open a client-streaming call to the current scheduler; `only_request` also ends it."""
         channel = self._channels[self._current_index]
         open_call: Callable[..., Any] = (
             channel.stream_stream if is_reply_stream else channel.stream_unary
         )
+        if only_request is not None:
+            assert is_reply_stream
+            open_call = channel.unary_stream
         call = open_call(
             _RPC_PATH_PREFIX + method,
             request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
-        return call()
+        return call() if only_request is None else call(only_request)
 
     def fail_over(self) -> None:
         """Fail over to the next scheduler."""
@@ -448,6 +467,10 @@ async def _send_requests(call: Any, requests: Sequence[Message]) -> None:
                     break
                 await call.write(request)
             await call.done_writing()
+    except grpc.aio.AioRpcError as failure:
+        if failure.code() is not grpc.StatusCode.INTERNAL:
+            raise
+        raise _StatusLostError from failure
     finally:
         early_response.cancel()
         await asyncio.wait({early_response})

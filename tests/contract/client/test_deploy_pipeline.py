@@ -226,3 +226,11 @@ async def test_an_invalid_submission_is_refused(fields):
         with pytest.raises(InvalidRequest):
             await deploy(client, **fields)
         assert not (await client.list_projects()).projects
+
+
+async def test_a_deployment_skips_a_scheduler_that_has_stopped():
+    """It is the command's first call."""
+    async with cluster(2) as made, made.client(*reversed(made.schedulers)) as client:
+        await with_nodes(made, 1)
+        await made.schedulers[1].server.stop(0)
+        assert isinstance(await deploy(client), Written)
