@@ -124,7 +124,7 @@ def _print_target(context: Context, subject: str, target: str, *, is_unchanged: 
         context.warn(f"nothing to change: {subject} has the content of {target} already")
         context.warn("to go back further, name a number from `dray history`")
     else:
-        context.warn(f"{subject} returns to {target}")
+        context.warn(f"reverting {subject} to {target}")
 
 
 async def _revert_directories(client: Client, context: Context, before: ProjectSpec) -> None:

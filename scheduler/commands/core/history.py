@@ -121,6 +121,10 @@ class ReleaseHistory:
     ) -> None:
         """Add the write's release, which brings `revisions`, after the `ended` ones."""
         earlier = mark_reverted(self._snapshot, ended, revisions)
+        if earlier:  # an apply that made no release may have named other files
+            last, source = earlier[0], self._snapshot.projects[self._project].source
+            commit = last.source.commit if last.source else None
+            earlier[0] = replace(last, source=with_commit(source, commit))
         if release.reverted_from:
             earlier = [
                 replace(one, is_reverted=True) if one.number > release.reverted_from else one

@@ -619,8 +619,10 @@ class _ProjectWrite:
             rollout = self._snapshot.rollouts.get(key)
             needed = {*in_use(key), *((rollout.from_revision,) if rollout else ())}
             needed |= {*ended.get(key, ()), *released.get(key.service, ())}
-            needed |= self._revert_target_revisions(after, key, released.get(key.service, set()))
-            for number in sorted(kept)[:excess]:
+            oldest = [number for number in sorted(kept)[:excess] if number not in needed]
+            if oldest:
+                needed = self._revert_target_revisions(after, key, released.get(key.service, set()))
+            for number in oldest:
                 # A transaction may name a key only once.
                 if number not in needed and (key, number) not in self._amended:
                     yield Delete(revision_key(key, number))

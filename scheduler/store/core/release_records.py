@@ -18,7 +18,7 @@ class ReleasedService:
 
 @dataclass(frozen=True, slots=True)
 class ReleaseRecord:
-    """One numbered version of a project. Only the fields from `state` on ever change.
+    """One numbered version of a project. Its content never changes.
 
     Attributes:
         number: The release's number, from 1.
@@ -26,7 +26,7 @@ class ReleaseRecord:
         services: The project's services, sorted by name.
         contents: The contents of its configs.
         images: What the project's image names meant.
-        source: The files and the commit that it was deployed from; None: unknown.
+        source: Its commit, and the files that it was last deployed from; None: unknown.
         created_unix_s: When it was stored.
         by: The user who made it; empty: unknown.
         project_created_unix_s: Tells it from the releases of a removed project of the same name.

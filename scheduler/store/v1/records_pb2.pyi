@@ -313,7 +313,7 @@ Global___BorrowedName: _TypeAlias = BorrowedName  # noqa: Y015
 
 @_typing.final
 class ReleaseRecord(_message.Message):
-    """One numbered version of a project. Only the fields from `state` on ever change."""
+    """One numbered version of a project. Its content never changes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -366,7 +366,7 @@ class ReleaseRecord(_message.Message):
 
     @_builtins.property
     def source(self) -> _spec_pb2.ProjectSource:
-        """The files and the commit that it was deployed from. Absent: unknown."""
+        """Its commit, and the files that it was last deployed from. Absent: unknown."""
 
     @_builtins.property
     def changes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

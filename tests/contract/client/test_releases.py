@@ -329,6 +329,6 @@ async def test_the_commands_show_releases_and_commits():
             status, output, _ = await run_command(made, "revert", "--dry-run", *target)
             assert (status, "evil" * 20 in output, "good" * 20 in output) == (0, True, True)
         assert images(made) == {names[1]}
-        for text in ("returns to release 1, commit aaaaaaaa", "nothing to change"):
+        for text in ("reverting shop to release 1, commit aaaaaaaa", "nothing to change"):
             status, _, messages = await run_command(made, "revert", "-d", "-p", "shop")
             assert (status, text in messages) == (0, True), messages
