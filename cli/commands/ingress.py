@@ -202,7 +202,7 @@ async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme
         await clear_on_demand_label(client)
         await warn_of_kept_certificates(client, context, acme)
         view = ChangesView(project.name, reply.revision, reply.services)
-        exit_code = await report_changes_and_wait(client, context, args, project.name, view)
+        exit_code = await report_changes_and_wait(client, context, args, view)
         if not is_same_image:  # only a running proxy tells its version
             await check_caddy_version(client, setup)
         return exit_code

@@ -38,6 +38,4 @@ async def _promote_revision(args: argparse.Namespace, context: Context) -> ExitC
         reply = await client.promote_service(name.project, name.service)
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
-        return await report_changes_and_wait(
-            client, context, args, name.project, view, kind=WriteKind.PROMOTION
-        )
+        return await report_changes_and_wait(client, context, args, view, kind=WriteKind.PROMOTION)

@@ -116,7 +116,7 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
             )
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
-        return await report_changes_and_wait(client, context, args, name.project, view)
+        return await report_changes_and_wait(client, context, args, view)
 
 
 def _print_target(context: Context, subject: str, target: str, *, is_unchanged: bool) -> None:
@@ -185,4 +185,4 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
                 f"secrets{f' ({names})' if names else ''} stay at their current values{data}"
             )
         view = ChangesView(project, reply.revision, reply.services)
-        return await report_changes_and_wait(client, context, args, project, view)
+        return await report_changes_and_wait(client, context, args, view)

@@ -114,9 +114,7 @@ async def _scale_services(
     write = Write(dry_run=args.dry_run)
     reply = await client.scale_services(project, replicas, write, stays_stopped=True)
     view = ChangesView(project, reply.revision, reply.services)
-    status = await report_changes_and_wait(
-        client, context, args, project, view, kind=WriteKind.SCALING
-    )
+    status = await report_changes_and_wait(client, context, args, view, kind=WriteKind.SCALING)
     if args.dry_run:
         context.warn("this was a dry run; nothing was changed")
     return status

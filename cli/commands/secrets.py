@@ -94,7 +94,7 @@ def _set_secret(args: argparse.Namespace, context: Context) -> ExitCode:
             if not reply.services and context.is_table:
                 return ExitCode.CONVERGED
             view = ChangesView(project, reply.revision, reply.services)
-            return await report_changes_and_wait(client, context, args, project, view)
+            return await report_changes_and_wait(client, context, args, view)
 
     return asyncio.run(set_and_wait())
 

@@ -27,7 +27,6 @@ async def report_changes_and_wait(
     client: Client,
     context: Context,
     args: argparse.Namespace,
-    project: str,
     view: ChangesView,
     *,
     kind: WriteKind | None = None,
@@ -37,7 +36,6 @@ async def report_changes_and_wait(
     Args:
         args: The flags of `dray.cli.base.arguments.add_wait_flags`.
     """
-    assert project == view.project
     report_changes(context, args, view)
     return await wait_for_changes(client, context, args, view, select_goal(args), kind)
 
