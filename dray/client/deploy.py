@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -82,13 +83,10 @@ async def submit(
 async def _call_any_scheduler(
     client: Client, requests: list[Any], receive: Callable[[Any], None]
 ) -> list[Any]:
-    """Skip the schedulers that an upgrade has not reached yet."""
-    channels = client.channels
-    for _ in channels.hosts:
-        try:
-            return await channels.exchange("Deploy", requests, cluster_pb2.DeployResponse, receive)
-        except Unimplemented:
-            channels.fail_over()
+    """Explain the refusal if an upgrade has reached no scheduler yet."""
+    with contextlib.suppress(Unimplemented):  # raised below, with the way out
+        reply_type = cluster_pb2.DeployResponse
+        return await client.channels.exchange("Deploy", requests, reply_type, receive)
     await client.get_cluster_info()  # it refuses a release that is too old to be upgraded directly
     raise Unimplemented(
         "the cluster runs an earlier release of dray, to which this one cannot deploy",

@@ -201,8 +201,16 @@ async def test_a_project_is_submitted_in_parts(monkeypatch):
 
 @pytest.mark.parametrize("old_count", [1, 2])
 async def test_schedulers_of_an_earlier_release_are_skipped(old_count, monkeypatch):
-    """If all are, the error says how to go on."""
-    open_call = Channels.open
+    """The upgraded one is still starting. If there is none, the error says how to go on."""
+    open_call, calls, deploy_now = Channels.open, [], handlers.pipeline.deploy
+
+    async def deploy_later(*arguments):
+        calls.append(arguments)
+        if len(calls) < 3:
+            raise Unavailable("this scheduler has not read the store yet")
+        return await deploy_now(*arguments)
+
+    monkeypatch.setattr(handlers.pipeline, "deploy", deploy_later)
     async with cluster(2) as made, made.client() as client:
         await with_nodes(made, 1)
         old = [scheduler.address for scheduler in made.schedulers[:old_count]]
