@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 from dray.addresses import HostPort
 from dray.api.v1 import cluster_pb2
 from dray.convert import ERROR_DETAIL_KEY, error_from_proto
-from dray.errors import DrayError, NotLeader, Unavailable
+from dray.errors import DrayError, NotLeader, Unavailable, Unimplemented
 from dray.model import StoreRevision
 from dray.names import id_bytes
 from dray.scheduler.state.core.interfaces import LeaderInfo
@@ -202,4 +202,9 @@ def _error_from_leader(failure: grpc.aio.AioRpcError) -> DrayError:
         grpc.StatusCode.DEADLINE_EXCEEDED,
     ):
         return Unavailable(f"the leader does not respond: {error.message}", hint="try again")
+    if detail is None and code is grpc.StatusCode.UNIMPLEMENTED:
+        return Unimplemented(
+            "the leader does not support this call",
+            hint="it runs an older version of dray: upgrade it",
+        )
     return error
