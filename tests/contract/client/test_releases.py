@@ -28,7 +28,7 @@ from dray.views import ChangeKind, RolloutState
 from dray.views.text import enum_name
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
-from tests.contract.client.test_revert import images, release
+from tests.contract.client.shop_releases import images, release
 from tests.support.builders import a_key, a_service, a_slot, a_task
 
 BOTH_FORMS = pytest.mark.parametrize("form", ["service", "project"])

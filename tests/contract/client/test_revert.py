@@ -10,13 +10,10 @@ from dray.errors import FailedPrecondition
 from dray.model import (
     AttemptReport,
     AttemptState,
-    ConfigSpec,
     ContentKind,
     Dependency,
     DependencyCondition,
-    FileMount,
     RevisionOutcome,
-    SecretSpec,
     ServiceExtensions,
     ServiceRevision,
     VolumeLoss,
@@ -28,6 +25,7 @@ from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import ChangeKind, RolloutState
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
+from tests.contract.client.shop_releases import images, release
 from tests.support.builders import a_key, a_service, a_slot, a_task
 
 SERVED, FAILED = RevisionOutcome.SERVED, RevisionOutcome.FAILED
@@ -41,28 +39,6 @@ async def deploy(made, client, project, *, works=True) -> None:
     await made.assign({1: [task]})
     made.report(running(task) if works else AttemptReport(task.task_id, 1, AttemptState.FAILED))
     made.lead()
-
-
-def release(version, *others, config=b"", secret=b"", **changes):
-    """Return a project with `web` and other services of one version."""
-    web = replace(a_service("web", image=f"web:{version}"), **changes)
-    container = replace(
-        web.task.container,
-        configs=(FileMount("conf", "/conf"),) if config else (),
-        secrets=(FileMount("pw", "/pw"),) if secret else (),
-    )
-    web = replace(web, task=replace(web.task, container=container))
-    return replace(
-        project_of(web, *(a_service(name, image=f"{name}:{version}") for name in others)),
-        configs=(ConfigSpec("conf", "shop_conf", content=config),) if config else (),
-        secrets=(SecretSpec("pw", "shop_pw", content=secret),) if secret else (),
-    )
-
-
-def images(made) -> set[str]:
-    """Return the images that services ask for."""
-    records = made.first.mirror.snapshot.services.values()
-    return {record.spec.task.container.image.reference for record in records}
 
 
 def digest(made, kind: ContentKind) -> bytes:
