@@ -58,8 +58,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.pulls import PullView
     from dray.deploy.images.base_images import check_base_images
     from dray.deploy.images.base_results import BaseImage
-    from dray.deploy.images.pull_results import PullStatus
-    from dray.deploy.images.pulling import PullOptions, pull_images
+    from dray.deploy.images.pulling import pull_images
+    from dray.views import PullOptions, PullStatus
 
     loaded, environment = _load_services(args, context), dict(context.settings.environment)
     options = PullOptions(args.policy == "missing", args.ignore_buildable, args.dry_run)

@@ -12,14 +12,13 @@ from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_project_flags, parse_target, project_from_flags
 from dray.errors import UsageError
 lazy from dray.client import Write
-lazy from dray.deploy.images.previous_images import keep_reverted_images
 lazy from dray.views import ChangeKind
 lazy from dray.views.text import format_commit
 
 if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import ProjectSpec
-    from dray.views import RevertProjectDataResponse, RevertProjectResponse, ServiceChange
+    from dray.views import RevertProjectDataResponse, RevertProjectResponse
 
 
 EXAMPLES = {
@@ -100,13 +99,8 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
 
     name = parse_target(args.service, args, context, has_slot=False)
     async with open_client(context) as client:
-        revert = partial(client.revert_service, name.project, name.service, args.revision)
-
-        async def preview() -> list[ServiceChange]:
-            return list(filter(None, [(await revert(Write(dry_run=True))).service]))
-
-        images = await keep_reverted_images(client, name.project, preview(), context.warn)
-        reply = await revert(Write(dry_run=args.dry_run, running_images=images))
+        write = Write(dry_run=args.dry_run)
+        reply = await client.revert_service(name.project, name.service, args.revision, write)
         print_warnings(context, reply.header)
         if reply.to_revision and reply.service:  # an older scheduler does not name it
             is_unchanged = reply.service.kind is ChangeKind.UNCHANGED
@@ -163,13 +157,8 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
             )
         else:
             before = (await client.get_project(project, with_environment=False)).spec
-            revert = partial(client.revert_project, project, to_release=args.release)
-
-            async def preview() -> tuple[ServiceChange, ...]:
-                return (await revert(Write(dry_run=True))).services
-
-            images = await keep_reverted_images(client, project, preview(), context.warn)
-            reply = await revert(Write(dry_run=args.dry_run, running_images=images))
+            write = Write(dry_run=args.dry_run)
+            reply = await client.revert_project(project, write, to_release=args.release)
             is_unchanged, commit = reply.is_unchanged, reply.commit
             if before and not args.dry_run and any(volume.local for volume in before.volumes):
                 await _revert_directories(client, context, before)

@@ -80,9 +80,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_compose_flags(parser)
     building = parser.add_mutually_exclusive_group()
     building.add_argument(
-        "--build", action="store_true", help="build all images (default: only missing ones)"
+        "--build",
+        action="store_true",
+        help="build all images (default: those that the project lacks)",
     )
     building.add_argument("--no-build", action="store_true", help="do not build images")
+    building.add_argument(
+        "--images-from",
+        default="",
+        metavar="PROJECT",
+        help="deploy the images that this project's services of the same names run",
+    )
     parser.add_argument(
         "--pull",
         nargs="?",
@@ -253,6 +261,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         recreate_deps=args.always_recreate_deps,
         no_recreate=args.no_recreate,
         no_compare=args.no_compare,
+        images_from=args.images_from,
         quiet_build=args.quiet_build,
         all_notices=args.notes,
         yes=args.yes,

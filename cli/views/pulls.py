@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_timestamp
-from dray.deploy.images.pull_results import PullStatus
+from dray.views import PullStatus
 
 if TYPE_CHECKING:
     from dray.deploy.images.base_results import BaseImage
-    from dray.deploy.images.pull_results import PullResult
-    from dray.views import RegistryLogin
+    from dray.views import PullResult, RegistryLogin
 
 _DIGEST_DIGITS: Final = 12  # as Docker shows ids
 
@@ -42,7 +41,7 @@ class PullView:
             {
                 "service": result.service,
                 "image": result.image,
-                "status": result.status.value,
+                "status": result.status.name.lower(),
                 "current_digest": result.current_digest or None,
                 "newest_digest": result.newest_digest or None,
                 "reason": result.reason or None,
@@ -58,7 +57,7 @@ def _format_row(name: str, found: PullResult | BaseImage, current_digest: str) -
         found.image.partition("@")[0],
         current_digest.partition(":")[2][:_DIGEST_DIGITS],
         found.newest_digest.partition(":")[2][:_DIGEST_DIGITS],
-        ": ".join(filter(None, (found.status.value, found.reason))),
+        ": ".join(filter(None, (found.status.name.lower(), found.reason))),
     )
 
 
@@ -68,7 +67,7 @@ def _describe_base(base: BaseImage | None) -> dict[str, object]:
     return {
         "base": {
             "image": base.image,
-            "status": base.status.value,
+            "status": base.status.name.lower(),
             "newest_digest": base.newest_digest or None,
             "reason": base.reason or None,
         }

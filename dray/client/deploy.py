@@ -1,21 +1,21 @@
-"""Makes the call `Deploy`, which only `dray.deploy` uses."""
+"""Makes the calls `Deploy` and `PullImages`, which only `dray.deploy` uses."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from dray import views
-from dray.api.v1 import cluster_pb2, deploy_pb2
+from dray.api.v1 import cluster_pb2, deploy_pb2, spec_pb2
 from dray.client.large import split_into_apply_requests
 from dray.convert import from_proto, to_proto
 from dray.errors import InvalidCompose, Unimplemented
 
 if TYPE_CHECKING:
     from dray.client import Client, Write
-    from dray.model import ProjectSpec
+    from dray.model import ProjectSpec, ServiceSpec
 
 type DeployEvent = views.DeployNotice | views.ImageProgress | str
 """A notice, the progress of a pull, or what the write waits for."""
@@ -78,6 +78,31 @@ async def submit(
         merged.MergeFrom(reply.part)
     result = from_proto(replies[-1].result, views.DeployResult)
     return Written(from_proto(merged, views.ApplyProjectResponse), result)
+
+
+async def request_pulls(
+    client: Client,
+    project: str,
+    services: Iterable[ServiceSpec],
+    options: views.PullOptions,
+    credentials: Mapping[str, bytes],
+) -> AsyncGenerator[views.PullImagesResponse]:
+    """Have the leader pull the images of services; yield the progress, and then the results."""
+    request = cluster_pb2.PullImagesRequest(
+        project=project,
+        services=[to_proto(spec, spec_pb2.ServiceSpec) for spec in services],
+        options=to_proto(options, cluster_pb2.PullOptions),
+    )
+    for registry, auth in sorted(credentials.items()):
+        request.registry_credentials.add(registry=registry, auth=auth)
+    try:
+        async for event in client._stream_and_decode(request, views.PullImagesResponse):
+            yield event
+    except Unimplemented:
+        raise Unimplemented(
+            "the cluster's leader runs an earlier release of dray, with which this one cannot pull",
+            hint="run `dray upgrade`, or pull with the cluster's release",
+        ) from None
 
 
 async def _call_any_scheduler(

@@ -13,7 +13,6 @@ from google.protobuf.message import Message
 from dray import views
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.client.base import ClientCore
-from dray.cluster.running_images import RunningImage
 from dray.convert import from_proto
 from dray.errors import DrayError, ErrorCode, PermissionDenied
 from dray.names import RequestId, id_bytes
@@ -42,8 +41,6 @@ class Write:
         with_risks: The dry run of an apply also warns of what a lost node would take down.
         summarizes_risks: One of the warnings of `with_risks` stands for all outages that lose no
             data.
-        running_images: The images of tasks whose tag names another image now. If the write replaces
-            these tasks, a rollback returns to those images.
     """
 
     request_id: RequestId | None = None
@@ -52,7 +49,6 @@ class Write:
     stop_grace_s: float | None = None
     with_risks: bool = False
     summarizes_risks: bool = False
-    running_images: tuple[RunningImage, ...] = ()
 
 
 DEFAULT_WRITE: Final[Write] = Write()
@@ -116,9 +112,6 @@ class UnaryCalls(ClientCore):
             stop_grace_s=write.stop_grace_s,
             with_risks=write.with_risks,
             summarizes_risks=write.summarizes_risks,
-            running_images=[
-                types_pb2.RunningImage(**image._asdict()) for image in write.running_images
-            ],
         )
 
     async def _list_with_retries[V](self, request: Any, reply_class: type[V], items: str) -> V:

@@ -128,6 +128,17 @@ class NoticeKind(enum.Enum):
     )
     STALE_IMAGE = _Style(Importance.UNMET)  # noqa: PIE796 - styles are compared by identity
     NODE_IMAGE = _Style(Importance.ADVICE)  # noqa: PIE796 - styles are compared by identity
+    KEPT_IMAGE = _Style(
+        Importance.UNMET,
+        "keeping the deployed image of {names}{cause}; `dray up --build` builds a new one",
+        "note",
+    )
+    PLANNED_BUILD = _Style(Importance.UNMET, "would build the image of {names}", "note")
+    PUBLISHED_IMAGE = _Style(
+        Importance.UNMET,
+        "the registry has the image of {names}; to build and push your own, pass --build",
+        "note",
+    )
     LOCAL_IMAGE = _Style(
         Importance.ADVICE,
         "{names} are not sent to the nodes; with `build`, they are",

@@ -38,7 +38,8 @@ def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
         older = older.scaled(min(newest.scale, 1) if older.dray.singleton else newest.scale)
     is_same_tag = older.task.container.image == newest.task.container.image
     if older.image_pin is None and is_same_tag and older.has_pin_of(newest):
-        older = replace(older, image_pin=newest.image_pin)  # it ran that image before it was pinned
+        # It ran that image before the image had this identity.
+        older = replace(older, image_pin=newest.image_pin, image_content=newest.image_content)
     loss_max_s = min(older.dray.volume_loss_max_s, newest.dray.volume_loss_max_s)
     routes = keep_restrictions(older.dray.ingress, newest.dray.ingress, overrides=True)
     extensions = replace(older.dray, volume_loss_max_s=loss_max_s, ingress=routes)
@@ -89,7 +90,7 @@ def has_same_content(one: ServiceRecord, other: ServiceRecord) -> bool:
     """Return whether two revisions differ at most by scaling, restarts and values of secrets."""
     spec, task = one.spec.scaled(other.spec.scale), other.spec.task
     if spec.has_pin_of(other.spec):
-        spec = replace(spec, image_pin=other.spec.image_pin)
+        spec = replace(spec, image_pin=other.spec.image_pin, image_content=other.spec.image_content)
     is_same_spec = replace(spec, task=replace(spec.task, force=task.force)) == other.spec
     return is_same_spec and not list_changed_files(one.files, other.files)
 

@@ -44,6 +44,7 @@ class ComposeClient(Client):
         send_data: bool = False,
         overwrite: _Path | Sequence[_Path] = (),
         no_compare: bool = False,
+        images_from: str | None = None,
     ) -> UpResult:
         """Deploy Compose files as `dray up` does, and wait until their services run.
 
@@ -55,7 +56,7 @@ class ComposeClient(Client):
             variables: Added to the process's environment for this deployment.
             services: Only these services and their dependencies.
             scale: Replicas by service, instead of the file's.
-            build: True: build all images; False: none; None: the missing ones.
+            build: True: build all images; False: none; None: those that the project lacks.
             pull: "always" resolves tags again; "missing" keeps pins; "never" needs a node's image.
             remove_orphans: Remove services that are not in the files.
             force_recreate: Also replace tasks that have not changed.
@@ -67,6 +68,7 @@ class ComposeClient(Client):
             send_data: Also send the files of local directories that look like databases.
             overwrite: Paths of the project that may replace files that dray did not write.
             no_compare: Accept a release that fails more requests than the old one.
+            images_from: A project whose images the services of the same names get, without a build.
 
         Raises:
             InvalidCompose: The files have errors. Nothing was changed.
@@ -86,7 +88,7 @@ class ComposeClient(Client):
             services=_to_list(services), no_deps=no_deps, scale=scale or {}, build=bool(build),
             no_build=build is False, pull=pull or "", dry_run=dry_run, timeout_s=timeout_s,
             remove_orphans=remove_orphans, force_recreate=force_recreate, send_data=send_data,
-            overwrite=_to_list(overwrite), no_compare=no_compare,
+            overwrite=_to_list(overwrite), no_compare=no_compare, images_from=images_from or "",
         )  # fmt: skip
         return await deploy_project(
             self, selection, options, variables=variables or {}, wait=wait, progress=progress

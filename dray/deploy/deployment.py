@@ -30,7 +30,7 @@ from dray.deploy.trusted_ranges import find_docker_ranges, read_mounted_files
 from dray.errors import DrayError, InvalidCompose, NotFound, RevisionConflict, UsageError
 from dray.files import DiskFiles
 from dray.images import registry_of
-from dray.model import MountKind, ProjectSpec, ServiceModeKind, ServiceSpec
+from dray.model import MountKind, ProjectSpec, ServiceModeKind
 from dray.names import pre_start_name
 from dray.views import (
     ApplyProjectResponse,
@@ -48,17 +48,15 @@ lazy from dray.deploy.images.build_graph import (
     link_builds,
     order_builds_by_dependency,
 )
-lazy from dray.deploy.images.building import build_images, fetch_targets, use_shared_images
+lazy from dray.deploy.images.building import fetch_targets
 lazy from dray.deploy.images.docker_client import list_compose_volumes
-lazy from dray.deploy.images.image_transfer import send_images
-lazy from dray.deploy.images.published import skip_published_builds
+lazy from dray.deploy.images.local_builds import LocalBuilds
 lazy from dray.deploy.images.transfers import TransferDisplay
 lazy from dray.deploy.local_files import read_mount_source, resolve_local_mounts
 
 if TYPE_CHECKING:
     from dray.deploy.directories.checkout import CheckoutDirectories
     from dray.deploy.images.building import Targets
-    from dray.deploy.images.docker_client import LocalImage
 
 type RenewVolumes = Callable[[Collection[str]], Awaitable[None]]
 
@@ -124,14 +122,13 @@ class Deployment:
         self._submission = self._build_submission(shows_details=shows_details)
         self._steps = {ClientStep.READ_EARLIER_FILES, ClientStep.LIST_VOLUMES}
         self._steps |= {ClientStep.CONFIRM} if may_ask else set()
-        self._steps |= {ClientStep.BUILD} if loaded.builds else set()
+        declared = self.loaded.builds
+        self._builds = LocalBuilds(declared, options, environment, output) if declared else None
         self.result = DeployResult()
         self._printer = _EventPrinter(output, loaded)
         self._deployed: ProjectSpec | None = None  # known only if local work depends on it
         self._credentials: Mapping[str, bytes] | None = None
-        self._built: dict[str, ServiceSpec] = {}  # the services after the builds
-        self._unsent_images: dict[str, LocalImage] = {}  # by reference
-        self._targets: Targets = {}
+        self._needed_builds: tuple[Sequence[str], Targets] = (), {}
         self._directories: CheckoutDirectories | None = None
         self._kept_sources: set[str] = set()  # local paths that become no volumes
 
@@ -140,10 +137,9 @@ class Deployment:
         named = select_services(loaded.project, options.services, with_dependencies=False)
         # Large images may outlast the default timeout, but not a shorter one that a user chose.
         pull_timeout_s = options.timeout_s if options.timeout_s < DEFAULT_TIMEOUT_S else 0.0
-        built = tuple(build.service for build in loaded.builds)
         return Submission(
             self._source,
-            images=ImageRequest(options.pull, built, pull_timeout_s),
+            images=ImageRequest(options.pull, (), pull_timeout_s, images_from=options.images_from),
             accepts_other_source=options.yes or options.dry_run,
             named_services=tuple(spec.name for spec in named.services),
             scaled_services=tuple(options.scale),
@@ -179,9 +175,9 @@ class Deployment:
         return dataclasses.replace(self.loaded, project=project, builds=builds)
 
     async def prepare(self, client: Client) -> None:
-        """Add copies of the local files that nodes lack, and find out what can be built.
+        """Add copies of the local files that nodes lack.
 
-        A project without local paths and builds needs no call for that.
+        A project without local paths needs no call for that.
 
         Raises:
             InvalidCompose: A bind mount cannot work in this cluster.
@@ -192,13 +188,6 @@ class Deployment:
         except DrayError:
             self.report_file_notices()  # an unset variable may be the cause
             raise
-        if self._written.builds:
-            options = self._options
-            if not (options.build or options.no_build or options.pull == "never"):
-                self.loaded = await skip_published_builds(
-                    client, self._output, self.loaded, self._deployed, self._environment
-                )
-            self._targets = await fetch_targets(client, self.loaded.project, self._deployed)
 
     async def _read_local_paths(self, client: Client) -> None:
         """Start from the files as they were loaded, and follow the project as it is deployed."""
@@ -207,7 +196,7 @@ class Deployment:
         mounted: Iterable[tuple[str, bytes]] = ()
         mounts = (mount for spec in written.services for mount in spec.task.container.mounts)
         has_paths = any(mount.kind is MountKind.BIND for mount in mounts)
-        if has_paths or self.loaded.builds:
+        if has_paths:
             read = await self._fetch_deployed(client)
         notices: list[Notice] = []
         if has_paths or options.places or options.all_notices:
@@ -269,18 +258,10 @@ class Deployment:
         self._submission = dataclasses.replace(self._submission, earlier=earlier)
 
     def build_images(self) -> None:
-        """Build and push the images that are missing or asked for; blocks."""
-        options, output, loaded, deployed = self._options, self._output, self.loaded, self._deployed
-        if loaded.builds:
-            loaded, self._unsent_images = build_images(
-                options, output, loaded, self._environment, deployed, targets=self._targets
-            )
-        loaded, shared = use_shared_images(
-            options, output, loaded, self._written.builds, deployed, targets=self._targets
-        )
-        self._unsent_images |= shared
-        self._built = {spec.name: spec for spec in loaded.project.services}
-        self._steps.remove(ClientStep.BUILD)
+        """Build the images that the cluster has asked for; blocks."""
+        assert self._builds is not None
+        names, targets = self._needed_builds
+        self._builds.build(names, self.loaded, targets)
 
     async def apply(
         self,
@@ -300,9 +281,8 @@ class Deployment:
         """
         self._submission = dataclasses.replace(self._submission, enables_ingress=enables_ingress)
         self._steps |= {ClientStep.RENEW_VOLUMES} if renew_volumes else set()
-        await self._send_images(client)
         for _ in range(_CALLS_MAX):
-            project = adapt(self._use_built_images(self.loaded.project))
+            project = adapt(self.loaded.project)
             outcome = await self._submit(client, project)
             if isinstance(outcome, Written):
                 self.result = outcome.result
@@ -311,6 +291,9 @@ class Deployment:
                     applied = dataclasses.replace(project, volumes=tuple(volumes))
                     await self._directories.update(client, applied)
                 return outcome.response
+            if outcome.step is ClientStep.BUILD:
+                targets = await fetch_targets(client, project, await self._fetch_spec(client))
+                self._needed_builds = outcome.images, targets
             if outcome.step in (ClientStep.CONFIRM, ClientStep.BUILD):
                 return outcome.step
             await self._do_step(client, outcome, renew_volumes)
@@ -318,31 +301,10 @@ class Deployment:
             f"others keep deploying project {project.name}; nothing was changed", hint="try again"
         )
 
-    async def _send_images(self, client: Client) -> None:
-        images, self._unsent_images = self._unsent_images, {}
-        if images and not self._options.dry_run:
-            await send_images(
-                client,
-                images,
-                self._output.err,
-                project=self.loaded.project.name,
-                deployed=self._deployed,
-                is_color=self._output.is_color,
-            )
-
-    def _use_built_images(self, project: ProjectSpec) -> ProjectSpec:
-        def use_image(spec: ServiceSpec) -> ServiceSpec:
-            built = self._built[spec.name]
-            container = dataclasses.replace(spec.task.container, image=built.task.container.image)
-            return dataclasses.replace(
-                spec,
-                task=dataclasses.replace(spec.task, container=container),
-                placement=dataclasses.replace(spec.placement, platforms=built.placement.platforms),
-            )
-
-        if not self._built:
-            return project
-        return dataclasses.replace(project, services=tuple(map(use_image, project.services)))
+    async def _fetch_spec(self, client: Client) -> ProjectSpec | None:
+        with contextlib.suppress(NotFound):
+            return (await client.get_project(self.loaded.project.name, with_environment=False)).spec
+        return None
 
     async def _submit(self, client: Client, project: ProjectSpec) -> Written | DeployNeed:
         options, submission = self._options, self._submission
@@ -357,6 +319,10 @@ class Deployment:
             with_risks=options.dry_run,
             summarizes_risks=not (submission.all_notices or submission.shows_details),
         )
+        if self._builds is not None:
+            builds = await asyncio.to_thread(self._builds.describe, self.loaded)
+            images = dataclasses.replace(submission.images, builds=builds)
+            submission = dataclasses.replace(submission, images=images)
         steps = tuple(step for step in ClientStep if step in self._steps)
         age_s = time.monotonic() - self._read_at_s
         submission = dataclasses.replace(submission, steps=steps, age_s=age_s)
@@ -392,6 +358,9 @@ class Deployment:
                 names = await asyncio.to_thread(list_compose_volumes, self.loaded.project.name)
                 volumes = tuple(sorted(names))
                 self._submission = dataclasses.replace(self._submission, compose_volumes=volumes)
+            case ClientStep.SEND_IMAGES if self._builds is not None:
+                deployed = await self._fetch_spec(client)
+                await self._builds.send(client, need.images, self.loaded.project.name, deployed)
             case ClientStep.UPLOAD if self._directories is not None:
                 await self._directories.send(client)
             case ClientStep.RENEW_VOLUMES if renew is not None:
@@ -424,14 +393,7 @@ class _EventPrinter:
     def _show_progress(self, progress: ImageProgress) -> None:
         if self._display is None:
             self._display = TransferDisplay(self._output.err, is_color=self._output.is_color)
-        if progress.summary:
-            self._display.print_line(progress.summary, is_progress=True)
-        elif progress.is_finished:
-            self._display.mark_finished(progress.image, progress.node)
-        else:
-            self._display.record_progress(
-                "pulling", progress.image, progress.node, progress.done_bytes, progress.total_bytes
-            )
+        self._display.show_pull(progress)
 
     def end_progress(self) -> None:
         """Leave the lines of the pulls as they are."""

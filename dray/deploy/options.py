@@ -44,6 +44,7 @@ class DeployOptions:
     places: Mapping[str, str] = field(default_factory=dict)
     no_compare: bool = False
     no_start: bool = False
+    images_from: str = ""
     yes: bool = False
 
     def __post_init__(self) -> None:
@@ -52,6 +53,8 @@ class DeployOptions:
             raise UsageError(
                 "--no-recreate cannot be combined with --force-recreate or --always-recreate-deps"
             )
+        if self.images_from and self.build:
+            raise UsageError("--images-from cannot be combined with --build")
         if self.pull not in ("", "always", "missing", "never"):
             raise UsageError(f"pull is `always`, `missing` or `never`, not `{self.pull}`")
         if not self.timeout_s >= 0:

@@ -397,15 +397,17 @@ class ServiceSpec:
         return is_counted and self.keeps_containers and not (self.task.lenders or has_own_data)
 
     @property
-    def takes_pin(self) -> bool:
-        """Whether the service's image may be pinned.
-
-        Not if it is never pulled, nor if a scheduled job of one task pulls it anew for its runs.
-        """
-        policy = self.task.container.image.pull_policy
+    def pulls_for_each_run(self) -> bool:
+        """Whether the service is a scheduled job of one task whose runs pull its tag anew."""
         is_single = self.mode.replicas <= 1 and self.mode.kind not in GLOBAL_KINDS
-        pulls_per_run = bool(self.dray.schedule) and is_single and policy is not PullPolicy.MISSING
-        return policy is not PullPolicy.NEVER and not pulls_per_run
+        is_kept = self.task.container.image.pull_policy in (PullPolicy.MISSING, PullPolicy.NEVER)
+        return bool(self.dray.schedule) and is_single and not is_kept
+
+    @property
+    def takes_pin(self) -> bool:
+        """Whether the service asks a registry which digest its tag has."""
+        is_never = self.task.container.image.pull_policy is PullPolicy.NEVER
+        return not (is_never or self.pulls_for_each_run)
 
     @property
     def pinned_image(self) -> ImageOptions:

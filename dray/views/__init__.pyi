@@ -75,6 +75,7 @@ from .deploy import FileFacts as FileFacts
 from .deploy import FileNotice as FileNotice
 from .deploy import ImageProgress as ImageProgress
 from .deploy import ImageRequest as ImageRequest
+from .deploy import LocalBuild as LocalBuild
 from .deploy import MissingSecret as MissingSecret
 from .deploy import ReadRelease as ReadRelease
 from .deploy import Submission as Submission
@@ -286,6 +287,10 @@ from .syncs import SyncSpec as SyncSpec
 from .syncs import SyncState as SyncState
 from .tags import ListRegistryLoginsResponse as ListRegistryLoginsResponse
 from .tags import ListTagPinsResponse as ListTagPinsResponse
+from .tags import PullImagesResponse as PullImagesResponse
+from .tags import PullOptions as PullOptions
+from .tags import PullResult as PullResult
+from .tags import PullStatus as PullStatus
 from .tags import RegistryLogin as RegistryLogin
 from .tags import SetTagPinsResponse as SetTagPinsResponse
 from .tags import TagPin as TagPin

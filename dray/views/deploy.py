@@ -19,13 +19,15 @@ class ClientStep(enum.Enum):
     CONFIRM = 3
     """Ask the user whether to replace what other files have deployed."""
     BUILD = 4
-    """Build images, and send them to the nodes."""
+    """Build images."""
     LIST_VOLUMES = 5
     """List the volumes that `docker compose` has left on the client's computer."""
     UPLOAD = 6
     """Upload the local directories."""
     RENEW_VOLUMES = 7
     """Delete the anonymous volumes of the services that are recreated."""
+    SEND_IMAGES = 8
+    """Push images to their registries, or upload them to the nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +106,40 @@ class FileFacts:
 
 
 @dataclass(frozen=True, slots=True)
+class LocalBuild:
+    """An image that a project's files build, and what the client's Docker has of it.
+
+    Attributes:
+        image: The image's name in the files.
+        service: The service that has the build.
+        wanted_platforms: The platforms that the files ask for. Empty: the nodes decide.
+        may_pull: The files allow the image to come from a registry instead.
+        may_build: The client builds it if the manager asks for that.
+        is_wanted: A flag or the `pull_policy` asks for a build, which has not run yet.
+        is_built: This command has built it.
+        is_sent: This command has pushed or uploaded it.
+        reference: The local image's name by content; `image`, if that takes a push. Empty: there is
+            none.
+        content: The digest of the local image's content. Empty: unknown.
+        platforms: The local image's platforms. Empty: unknown.
+        age_s: Seconds since the client's Docker got the image, at the latest. None: unknown.
+    """
+
+    image: str
+    service: str
+    wanted_platforms: tuple[str, ...] = ()
+    may_pull: bool = False
+    may_build: bool = False
+    is_wanted: bool = False
+    is_built: bool = False
+    is_sent: bool = False
+    reference: str = ""
+    content: str = ""
+    platforms: tuple[str, ...] = ()
+    age_s: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ClientHost:
     """What identifies a client's computer as a node.
 
@@ -125,15 +161,18 @@ class ImageRequest:
     Attributes:
         pull: "always", "missing" or "never", instead of each service's `pull_policy`. Empty: that
             counts.
-        built_services: The services that the files build.
+        builds: The images that the files build, also those of services that are not selected.
         pull_timeout_s: Seconds after which the write no longer waits for pulls. 0: 30 minutes.
         host: The client's computer, which may be a node. None: it is none.
+        images_from: Give the services the images that their namesakes in this project run. Empty:
+            none.
     """
 
     pull: str = ""
-    built_services: tuple[str, ...] = ()
+    builds: tuple[LocalBuild, ...] = ()
     pull_timeout_s: float = 0.0
     host: ClientHost | None = None
+    images_from: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,11 +345,13 @@ class DeployNeed:
         step: What to do.
         source: For `READ_EARLIER_FILES`: the deployed source.
         services: For `RENEW_VOLUMES`: the services that are recreated.
+        images: For `BUILD` and `SEND_IMAGES`: the images, as in `LocalBuild.image`.
     """
 
     step: ClientStep
     source: ProjectSource | None = None
     services: tuple[str, ...] = ()
+    images: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+import enum
 from dataclasses import dataclass
 
 from dray.model import ImagePin
+from dray.views.deploy import ImageProgress, LocalBuild
 from dray.views.header import NO_HEADER, ResponseHeader
 
 
@@ -15,17 +17,37 @@ class TagPin:
 
     Attributes:
         tag: The tag as `dray.images.full_name` writes it, such as "nginx:latest".
-        pin: The digest that the tag is pinned to.
+        pin: The digest that the tag is pinned to; empty if no registry has confirmed the image, in
+            which case `ListTagPins` leaves it out.
         service: The service that gets this pin at its next deployment, in place of the one that it
             has; empty: the pin is for services that are new to the tag.
         earlier_digests: Without `service`: what the tag has meant before, the oldest first, at most
             8.
+        reference: The name by content that a build or an import gave the image; empty: it has only
+            the tag.
+        content: The digest of the image's content, as in `ServiceSpec.image_content`; empty:
+            unknown.
+        platforms: The platforms of a built image; empty: unknown.
+        commit: The id of the git commit from which the image was built and deployed; empty:
+            unknown.
+        chosen_unix_s: When a release or a pull last chose the image; only a newer one replaces it.
+            0: not recorded.
+        nodes: Without `service`: the nodes whose own tag has been accounted for, so that a change
+            of it is newer than the choice. At most 16.
+        is_from_node: A user has pulled the image on a node.
     """
 
     tag: str
     pin: ImagePin
     service: str = ""
     earlier_digests: tuple[str, ...] = ()
+    reference: str = ""
+    content: str = ""
+    platforms: tuple[str, ...] = ()
+    commit: str = ""
+    chosen_unix_s: float = 0.0
+    nodes: tuple[str, ...] = ()
+    is_from_node: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +77,77 @@ class SetTagPinsResponse:
     header: ResponseHeader = NO_HEADER
     outdated_services: tuple[str, ...] = ()
     is_repeated: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class PullOptions:
+    """The flags of `dray pull`.
+
+    Attributes:
+        only_missing: A tag that has a meaning keeps it.
+        ignore_buildable: Leave out the images that a service builds.
+        dry_run: Only ask the registries.
+        builds: The builds of the project's files.
+    """
+
+    only_missing: bool = False
+    ignore_buildable: bool = False
+    dry_run: bool = False
+    builds: tuple[LocalBuild, ...] = ()
+
+
+class PullStatus(enum.Enum):
+    """What a pull has found for a service."""
+
+    CURRENT = 1
+    """The service has the image that its tag names."""
+    MOVED = 2
+    """The tag names another image than the service has."""
+    NEW = 3
+    """The project has no image for the tag yet."""
+    SKIPPED = 4
+    """The image does not come from a registry."""
+    FAILED = 5
+    """The registry has named no digest, or no node could fetch the image."""
+
+
+@dataclass(frozen=True, slots=True)
+class PullResult:
+    """The result of a pull for one service.
+
+    Attributes:
+        service: The service's name.
+        image: The image as the file names it.
+        status: What was found.
+        current_digest: The image that the service has, or had before a `down`; empty: unknown.
+        newest_digest: The image that the next deployment gets after the pull; empty: unknown.
+        reason: Why the pull was skipped or has failed, or why the service does not run the newest
+            image.
+    """
+
+    service: str
+    image: str
+    status: PullStatus
+    current_digest: str = ""
+    newest_digest: str = ""
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PullImagesResponse:
+    """One event of a pull. The results come last, sorted by service.
+
+    Attributes:
+        header: The response header; in the first message only.
+        progress: The progress of a node. None: this is another event.
+        warning: A problem that does not fail an image. Empty: this is another event.
+        result: The result for a service. None: this is another event.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    progress: ImageProgress | None = None
+    warning: str = ""
+    result: PullResult | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,13 +18,11 @@ from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.cluster.database_losses import describe_database_loss
 from dray.cluster.migrations import may_be_working
-from dray.cluster.running_images import RunningImage
 from dray.convert import from_proto
 from dray.errors import (
     DrayError,
     InvalidRequest,
 )
-from dray.images import is_digest
 from dray.model import (
     ServiceKey,
     ServiceRecord,
@@ -124,16 +122,6 @@ class Writer:
                 f"the time to stop must be from 0 to {STOP_GRACE_S_MAX} s",
                 context={"field": "write.stop_grace_s"},
             )
-        images = tuple(
-            RunningImage(image.service, image.revision, image.image_id, image.next_image_id)
-            for image in options.running_images
-        )
-        ids = (id_ for image in images for id_ in (image.image_id, image.next_image_id) if id_)
-        if not all(map(is_digest, ids)):
-            raise InvalidRequest(
-                "the id of a running image must be a sha256 digest",
-                context={"field": "write.running_images"},
-            )
 
         def in_use(key: ServiceKey) -> set[int]:
             return {
@@ -158,7 +146,6 @@ class Writer:
             partial(observed_outcome, state),
             task_id=TaskId(id_text(for_task)) if len(for_task) == ID_BYTES else None,
             stop_grace_s=options.stop_grace_s if options.HasField("stop_grace_s") else None,
-            running_images=images,
             has_service_ended=state.has_service_ended,
             has_ended_replica=state.has_ended_replica,
             is_service_working=is_working,

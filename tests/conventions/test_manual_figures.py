@@ -95,7 +95,8 @@ guides/entry-nodes | or {time} with a health URL | scheduler.features.ingress.en
 guides/https | Above {count} requests per second | node.features.ingress.core.requests.SAMPLING_THRESHOLD_PER_S
 guides/https | back-off of up to {time_words} | scheduler.state.core.ingress.renewal.BACKOFF.max_s
 guides/images | the last {count} removed projects | scheduler.commands.core.tag_pins.REMOVED_PROJECTS_MAX
-guides/images | the image on at most {word} nodes | deploy.images.pull_targets.UNPLACED_NODES_MAX
+guides/images | the image on at most {word} nodes | scheduler.features.images.core.pulls.UNPLACED_NODES_MAX
+guides/images | the tags of {count} nodes | scheduler.features.images.core.findings.QUERIED_NODES_MAX
 guides/images | every service on at least {word} nodes | scheduler.features.images.core.copies.COPIES_MIN
 guides/images | takes up to {time} to notice | scheduler.features.images.redundancy.RECHECK_INTERVAL_S
 guides/images | sends only {word} images at a time | scheduler.state.image_traffic.SENT_IMAGES_MAX

@@ -15,7 +15,6 @@ from types import SimpleNamespace
 import pytest
 
 from dray.cli.views.lists import HistoryView
-from dray.cluster.tag_pins import ProjectTags, get_tag
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -31,6 +30,7 @@ from dray.model import (
     UpdatePolicy,
 )
 from dray.node.agent.core.container_request import list_file_requests
+from dray.scheduler.commands.core.image_table import ImageTable, get_tag
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
@@ -213,10 +213,10 @@ class Site:
 
     async def apply(self, names, files):
         """Deploy some services with these files, as `dray up` does."""
-        deployed = {key.service: record.spec for key, record in self.snapshot.services.items()}
-        tags = ProjectTags((await self.client.list_tag_pins("shop")).pins, deployed)
+        table = ImageTable(self.snapshot, "shop")
         services = [self.build_service(name) for name in names]
-        pins = [tags.find_next_pin(spec) or ImagePin(self.published) for spec in services]
+        images = map(table.find_next_image, services)
+        pins = [image.pin if image else ImagePin(self.published) for image in images]
         used = {key for name in names for key in MOUNTED[name]}
         contents = {key: data for key, data in files.items() if key in used}
         contents["pw"] = self.password

@@ -12,7 +12,7 @@ from dray.cli.workflows.storage.cleanup import fetch_needed_images
 from dray.cli.workflows.storage.inventory import fetch_inventory
 from dray.deploy.images.docker_client import has_docker_command, untag_image
 from dray.errors import FailedPrecondition
-from dray.images import full_name, is_sent, repository_of
+from dray.images import full_name, is_sent, repository_of, strip_content_tag
 from dray.views import StorageRemoval
 
 if TYPE_CHECKING:
@@ -88,7 +88,9 @@ def remove_images(context: Context, project: str, images: ServiceImages) -> Exit
 async def _forget_tags(client: Client, project: str, images: ServiceImages) -> None:
     """Have the next `up` pull what the tags name then, as it does once Compose has lost them."""
     pins = (await client.list_tag_pins(project)).pins
-    if tags := {pin.tag for pin in pins if images.includes(pin.tag)}:
+    tags = {pin.tag for pin in pins if images.includes(pin.tag)}
+    tags.update(map(full_name, images.built), filter(is_sent, images.names))
+    if tags := {full_name(strip_content_tag(tag)) for tag in tags if "@" not in tag}:
         await client.set_tag_pins(project, dict.fromkeys(tags, ""))
 
 

@@ -9,10 +9,8 @@ from typing import TYPE_CHECKING
 
 from dray.cli.workflows.services.selection import fetch_services
 from dray.errors import DrayError
-from dray.model import ProjectSpec, ServiceSpec
+from dray.model import ServiceSpec
 from dray.views import ControlServicesResponse
-lazy from dray.deploy.images.previous_images import keep_images
-lazy from dray.deploy.images.rebuilt_tags import find_rebuilds
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -26,13 +24,11 @@ async def write_restart(control: ServiceControl, write: Write) -> ControlService
     client, context, project = control.client, control.context, control.project
     deployed = await fetch_services(client, project)
     specs = [s.record.spec for n, s in deployed.items() if n in control.names or not control.names]
-    if all(spec.keeps_containers and not _has_files(spec) for spec in specs):
+    if not any(map(_has_files, specs)):
         return await control.send(write)
     preview = await control.send(replace(write, dry_run=True))
     restarted = {change.service for change in preview.services}
     specs = [spec for spec in specs if spec.name in restarted]
-    if replaced := [spec for spec in specs if not spec.keeps_containers]:
-        write = await _keep_running_images(client, context, project, replaced, write)
     if not any(map(_has_files, specs)) or not (
         sent := await _send_edits(client, context, control.args, project, specs, write)
     ):
@@ -70,13 +66,3 @@ async def _send_edits(
     for name in edited.names if sent is None else ():
         context.warn(f"warning: containers keep their copy of {name}; `dray up` sends yours")
     return sent
-
-
-async def _keep_running_images(
-    client: Client, context: Context, project: str, specs: Sequence[ServiceSpec], write: Write
-) -> Write:
-    """Return the options with which a rollback returns to an image whose tag was built anew."""
-    rebuilds = await find_rebuilds(client, specs, ProjectSpec(project, tuple(specs)))
-    if not rebuilds:
-        return write
-    return replace(write, running_images=await keep_images(client, project, rebuilds, context.warn))

@@ -584,6 +584,42 @@ WATCH_KIND_EVENT: WatchKind.ValueType  # 5
 """Events."""
 Global___WatchKind: _TypeAlias = WatchKind  # noqa: Y015
 
+class _PullStatus:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _PullStatusEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PullStatus.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    PULL_STATUS_UNSPECIFIED: _PullStatus.ValueType  # 0
+    """Refused."""
+    PULL_STATUS_CURRENT: _PullStatus.ValueType  # 1
+    """The service has the image that its tag names."""
+    PULL_STATUS_MOVED: _PullStatus.ValueType  # 2
+    """The tag names another image than the service has."""
+    PULL_STATUS_NEW: _PullStatus.ValueType  # 3
+    """The project has no image for the tag yet."""
+    PULL_STATUS_SKIPPED: _PullStatus.ValueType  # 4
+    """The image does not come from a registry."""
+    PULL_STATUS_FAILED: _PullStatus.ValueType  # 5
+    """The registry has named no digest, or no node could fetch the image."""
+
+class PullStatus(_PullStatus, metaclass=_PullStatusEnumTypeWrapper):
+    """What a pull has found for a service."""
+
+PULL_STATUS_UNSPECIFIED: PullStatus.ValueType  # 0
+"""Refused."""
+PULL_STATUS_CURRENT: PullStatus.ValueType  # 1
+"""The service has the image that its tag names."""
+PULL_STATUS_MOVED: PullStatus.ValueType  # 2
+"""The tag names another image than the service has."""
+PULL_STATUS_NEW: PullStatus.ValueType  # 3
+"""The project has no image for the tag yet."""
+PULL_STATUS_SKIPPED: PullStatus.ValueType  # 4
+"""The image does not come from a registry."""
+PULL_STATUS_FAILED: PullStatus.ValueType  # 5
+"""The registry has named no digest, or no node could fetch the image."""
+Global___PullStatus: _TypeAlias = PullStatus  # noqa: Y015
+
 class _OidcProvider:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -8406,19 +8442,48 @@ class TagPin(_message.Message):
     PIN_FIELD_NUMBER: _builtins.int
     SERVICE_FIELD_NUMBER: _builtins.int
     EARLIER_DIGESTS_FIELD_NUMBER: _builtins.int
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    CONTENT_FIELD_NUMBER: _builtins.int
+    PLATFORMS_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
+    CHOSEN_UNIX_S_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    IS_FROM_NODE_FIELD_NUMBER: _builtins.int
     tag: _builtins.str
     """The tag as `dray.images.full_name` writes it, such as "nginx:latest"."""
     service: _builtins.str
     """The service that gets this pin at its next deployment, in place of the one that it has; empty:
     the pin is for services that are new to the tag.
     """
+    reference: _builtins.str
+    """The name by content that a build or an import gave the image; empty: it has only the tag."""
+    content: _builtins.str
+    """The digest of the image's content, as in `ServiceSpec.image_content`; empty: unknown."""
+    commit: _builtins.str
+    """The id of the git commit from which the image was built and deployed; empty: unknown."""
+    chosen_unix_s: _builtins.float
+    """When a release or a pull last chose the image; only a newer one replaces it. 0: not recorded."""
+    is_from_node: _builtins.bool
+    """A user has pulled the image on a node."""
     @_builtins.property
     def pin(self) -> _spec_pb2.ImagePin:
-        """The digest that the tag is pinned to."""
+        """The digest that the tag is pinned to; empty if no registry has confirmed the image, in which
+        case `ListTagPins` leaves it out.
+        """
 
     @_builtins.property
     def earlier_digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Without `service`: what the tag has meant before, the oldest first, at most 8."""
+
+    @_builtins.property
+    def platforms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The platforms of a built image; empty: unknown."""
+
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Without `service`: the nodes whose own tag has been accounted for, so that a change of it is
+        newer than the choice. At most 16.
+        """
 
     def __init__(
         self,
@@ -8427,10 +8492,17 @@ class TagPin(_message.Message):
         pin: _spec_pb2.ImagePin | None = ...,
         service: _builtins.str = ...,
         earlier_digests: _abc.Iterable[_builtins.str] | None = ...,
+        reference: _builtins.str = ...,
+        content: _builtins.str = ...,
+        platforms: _abc.Iterable[_builtins.str] | None = ...,
+        commit: _builtins.str = ...,
+        chosen_unix_s: _builtins.float = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
+        is_from_node: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["pin", b"pin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["earlier_digests", b"earlier_digests", "pin", b"pin", "service", b"service", "tag", b"tag"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chosen_unix_s", b"chosen_unix_s", "commit", b"commit", "content", b"content", "earlier_digests", b"earlier_digests", "is_from_node", b"is_from_node", "nodes", b"nodes", "pin", b"pin", "platforms", b"platforms", "reference", b"reference", "service", b"service", "tag", b"tag"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -8567,6 +8639,172 @@ class SetTagPinsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SetTagPinsResponse: _TypeAlias = SetTagPinsResponse  # noqa: Y015
+
+@_typing.final
+class PullImagesRequest(_message.Message):
+    """Asks for the newest images of services."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    REGISTRY_CREDENTIALS_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project, which need not exist."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.ServiceSpec]:
+        """The services, at most 10,000; only their images, modes, placements and schedules count."""
+
+    @_builtins.property
+    def options(self) -> Global___PullOptions:
+        """What to pull."""
+
+    @_builtins.property
+    def registry_credentials(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegistryCredential]:
+        """Logins to use instead of those that the project has stored."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+        services: _abc.Iterable[_spec_pb2.ServiceSpec] | None = ...,
+        options: Global___PullOptions | None = ...,
+        registry_credentials: _abc.Iterable[Global___RegistryCredential] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "options", b"options"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "options", b"options", "project", b"project", "registry_credentials", b"registry_credentials", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PullImagesRequest: _TypeAlias = PullImagesRequest  # noqa: Y015
+
+@_typing.final
+class PullOptions(_message.Message):
+    """The flags of `dray pull`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ONLY_MISSING_FIELD_NUMBER: _builtins.int
+    IGNORE_BUILDABLE_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    BUILDS_FIELD_NUMBER: _builtins.int
+    only_missing: _builtins.bool
+    """A tag that has a meaning keeps it."""
+    ignore_buildable: _builtins.bool
+    """Leave out the images that a service builds."""
+    dry_run: _builtins.bool
+    """Only ask the registries."""
+    @_builtins.property
+    def builds(self) -> _containers.RepeatedCompositeFieldContainer[_deploy_pb2.LocalBuild]:
+        """The builds of the project's files."""
+
+    def __init__(
+        self,
+        *,
+        only_missing: _builtins.bool = ...,
+        ignore_buildable: _builtins.bool = ...,
+        dry_run: _builtins.bool = ...,
+        builds: _abc.Iterable[_deploy_pb2.LocalBuild] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["builds", b"builds", "dry_run", b"dry_run", "ignore_buildable", b"ignore_buildable", "only_missing", b"only_missing"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PullOptions: _TypeAlias = PullOptions  # noqa: Y015
+
+@_typing.final
+class PullResult(_message.Message):
+    """The result of a pull for one service.
+    python: required=service,image,status
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    IMAGE_FIELD_NUMBER: _builtins.int
+    STATUS_FIELD_NUMBER: _builtins.int
+    CURRENT_DIGEST_FIELD_NUMBER: _builtins.int
+    NEWEST_DIGEST_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    """The service's name."""
+    image: _builtins.str
+    """The image as the file names it."""
+    status: Global___PullStatus.ValueType
+    """What was found."""
+    current_digest: _builtins.str
+    """The image that the service has, or had before a `down`; empty: unknown."""
+    newest_digest: _builtins.str
+    """The image that the next deployment gets after the pull; empty: unknown."""
+    reason: _builtins.str
+    """Why the pull was skipped or has failed, or why the service does not run the newest image."""
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        image: _builtins.str = ...,
+        status: Global___PullStatus.ValueType = ...,
+        current_digest: _builtins.str = ...,
+        newest_digest: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["current_digest", b"current_digest", "image", b"image", "newest_digest", b"newest_digest", "reason", b"reason", "service", b"service", "status", b"status"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PullResult: _TypeAlias = PullResult  # noqa: Y015
+
+@_typing.final
+class PullImagesResponse(_message.Message):
+    """One event of a pull. The results come last, sorted by service."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    warning: _builtins.str
+    """A problem that does not fail an image. Empty: this is another event."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header; in the first message only."""
+
+    @_builtins.property
+    def progress(self) -> _deploy_pb2.ImageProgress:
+        """The progress of a node. Absent: this is another event."""
+
+    @_builtins.property
+    def result(self) -> Global___PullResult:
+        """The result for a service. Absent: this is another event."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        progress: _deploy_pb2.ImageProgress | None = ...,
+        warning: _builtins.str = ...,
+        result: Global___PullResult | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "progress", b"progress", "result", b"result"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "progress", b"progress", "result", b"result", "warning", b"warning"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PullImagesResponse: _TypeAlias = PullImagesResponse  # noqa: Y015
 
 @_typing.final
 class ListRegistryLoginsRequest(_message.Message):

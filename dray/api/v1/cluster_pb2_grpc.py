@@ -450,6 +450,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsResponse.FromString,
                 _registered_method=True)
+        self.PullImages = channel.unary_stream(
+                '/dray.api.v1.ClusterService/PullImages',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PullImagesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PullImagesResponse.FromString,
+                _registered_method=True)
         self.ListRegistryLogins = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ListRegistryLogins',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRegistryLoginsRequest.SerializeToString,
@@ -1375,6 +1380,14 @@ class ClusterServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PullImages(self, request, context):
+        """Resolves the tags of services anew, has nodes fetch their images, and stores what the tags mean
+        for the next deployment. No service changes. Since 21.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListRegistryLogins(self, request, context):
         """Lists the registries for which a project has a login; never the logins. Since 20.
         """
@@ -2256,6 +2269,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.SetTagPins,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsResponse.SerializeToString,
+            ),
+            'PullImages': grpc.unary_stream_rpc_method_handler(
+                    servicer.PullImages,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PullImagesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PullImagesResponse.SerializeToString,
             ),
             'ListRegistryLogins': grpc.unary_unary_rpc_method_handler(
                     servicer.ListRegistryLogins,
@@ -4830,6 +4848,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/SetTagPins',
             dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.SetTagPinsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PullImages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/PullImages',
+            dray_dot_api_dot_v1_dot_cluster__pb2.PullImagesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.PullImagesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -231,6 +231,10 @@ class ClusterServiceStub:
     """Lists what the image tags of a project mean, also if the project is not deployed. Since 20."""
     SetTagPins: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetTagPinsRequest, _cluster_pb2.SetTagPinsResponse]
     """Gives image tags of a project a new meaning, which its next deployment uses. Since 20."""
+    PullImages: _grpc.UnaryStreamMultiCallable[_cluster_pb2.PullImagesRequest, _cluster_pb2.PullImagesResponse]
+    """Resolves the tags of services anew, has nodes fetch their images, and stores what the tags mean
+    for the next deployment. No service changes. Since 21.
+    """
     ListRegistryLogins: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListRegistryLoginsRequest, _cluster_pb2.ListRegistryLoginsResponse]
     """Lists the registries for which a project has a login; never the logins. Since 20."""
     ListStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.ListStorageRequest, _cluster_pb2.ListStorageResponse]
@@ -555,6 +559,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists what the image tags of a project mean, also if the project is not deployed. Since 20."""
     SetTagPins: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetTagPinsRequest, _cluster_pb2.SetTagPinsResponse]  # type: ignore[assignment]
     """Gives image tags of a project a new meaning, which its next deployment uses. Since 20."""
+    PullImages: _aio.UnaryStreamMultiCallable[_cluster_pb2.PullImagesRequest, _cluster_pb2.PullImagesResponse]  # type: ignore[assignment]
+    """Resolves the tags of services anew, has nodes fetch their images, and stores what the tags mean
+    for the next deployment. No service changes. Since 21.
+    """
     ListRegistryLogins: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListRegistryLoginsRequest, _cluster_pb2.ListRegistryLoginsResponse]  # type: ignore[assignment]
     """Lists the registries for which a project has a login; never the logins. Since 20."""
     ListStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.ListStorageRequest, _cluster_pb2.ListStorageResponse]  # type: ignore[assignment]
@@ -1374,6 +1382,16 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.SetTagPinsResponse, _abc.Awaitable[_cluster_pb2.SetTagPinsResponse]]:
         """Gives image tags of a project a new meaning, which its next deployment uses. Since 20."""
+
+    @_abc_1.abstractmethod
+    def PullImages(
+        self,
+        request: _cluster_pb2.PullImagesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.PullImagesResponse], _abc.AsyncIterator[_cluster_pb2.PullImagesResponse]]:
+        """Resolves the tags of services anew, has nodes fetch their images, and stores what the tags mean
+        for the next deployment. No service changes. Since 21.
+        """
 
     @_abc_1.abstractmethod
     def ListRegistryLogins(

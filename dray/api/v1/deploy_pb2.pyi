@@ -36,13 +36,15 @@ class _ClientStepEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ClientStep
     CLIENT_STEP_CONFIRM: _ClientStep.ValueType  # 3
     """Ask the user whether to replace what other files have deployed."""
     CLIENT_STEP_BUILD: _ClientStep.ValueType  # 4
-    """Build images, and send them to the nodes."""
+    """Build images."""
     CLIENT_STEP_LIST_VOLUMES: _ClientStep.ValueType  # 5
     """List the volumes that `docker compose` has left on the client's computer."""
     CLIENT_STEP_UPLOAD: _ClientStep.ValueType  # 6
     """Upload the local directories."""
     CLIENT_STEP_RENEW_VOLUMES: _ClientStep.ValueType  # 7
     """Delete the anonymous volumes of the services that are recreated."""
+    CLIENT_STEP_SEND_IMAGES: _ClientStep.ValueType  # 8
+    """Push images to their registries, or upload them to the nodes."""
 
 class ClientStep(_ClientStep, metaclass=_ClientStepEnumTypeWrapper):
     """python module: dray.views.deploy
@@ -60,13 +62,15 @@ CLIENT_STEP_READ_EARLIER_FILES: ClientStep.ValueType  # 2
 CLIENT_STEP_CONFIRM: ClientStep.ValueType  # 3
 """Ask the user whether to replace what other files have deployed."""
 CLIENT_STEP_BUILD: ClientStep.ValueType  # 4
-"""Build images, and send them to the nodes."""
+"""Build images."""
 CLIENT_STEP_LIST_VOLUMES: ClientStep.ValueType  # 5
 """List the volumes that `docker compose` has left on the client's computer."""
 CLIENT_STEP_UPLOAD: ClientStep.ValueType  # 6
 """Upload the local directories."""
 CLIENT_STEP_RENEW_VOLUMES: ClientStep.ValueType  # 7
 """Delete the anonymous volumes of the services that are recreated."""
+CLIENT_STEP_SEND_IMAGES: ClientStep.ValueType  # 8
+"""Push images to their registries, or upload them to the nodes."""
 Global___ClientStep: _TypeAlias = ClientStep  # noqa: Y015
 
 @_typing.final
@@ -420,16 +424,19 @@ class ImageRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PULL_FIELD_NUMBER: _builtins.int
-    BUILT_SERVICES_FIELD_NUMBER: _builtins.int
+    BUILDS_FIELD_NUMBER: _builtins.int
     PULL_TIMEOUT_S_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
+    IMAGES_FROM_FIELD_NUMBER: _builtins.int
     pull: _builtins.str
     """"always", "missing" or "never", instead of each service's `pull_policy`. Empty: that counts."""
     pull_timeout_s: _builtins.float
     """Seconds after which the write no longer waits for pulls. 0: 30 minutes."""
+    images_from: _builtins.str
+    """Give the services the images that their namesakes in this project run. Empty: none."""
     @_builtins.property
-    def built_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The services that the files build."""
+    def builds(self) -> _containers.RepeatedCompositeFieldContainer[Global___LocalBuild]:
+        """The images that the files build, also those of services that are not selected."""
 
     @_builtins.property
     def host(self) -> Global___ClientHost:
@@ -439,17 +446,92 @@ class ImageRequest(_message.Message):
         self,
         *,
         pull: _builtins.str = ...,
-        built_services: _abc.Iterable[_builtins.str] | None = ...,
+        builds: _abc.Iterable[Global___LocalBuild] | None = ...,
         pull_timeout_s: _builtins.float = ...,
         host: Global___ClientHost | None = ...,
+        images_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["host", b"host"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["built_services", b"built_services", "host", b"host", "pull", b"pull", "pull_timeout_s", b"pull_timeout_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["builds", b"builds", "host", b"host", "images_from", b"images_from", "pull", b"pull", "pull_timeout_s", b"pull_timeout_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ImageRequest: _TypeAlias = ImageRequest  # noqa: Y015
+
+@_typing.final
+class LocalBuild(_message.Message):
+    """An image that a project's files build, and what the client's Docker has of it.
+    python: required=image,service
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IMAGE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    WANTED_PLATFORMS_FIELD_NUMBER: _builtins.int
+    MAY_PULL_FIELD_NUMBER: _builtins.int
+    MAY_BUILD_FIELD_NUMBER: _builtins.int
+    IS_WANTED_FIELD_NUMBER: _builtins.int
+    IS_BUILT_FIELD_NUMBER: _builtins.int
+    IS_SENT_FIELD_NUMBER: _builtins.int
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    CONTENT_FIELD_NUMBER: _builtins.int
+    PLATFORMS_FIELD_NUMBER: _builtins.int
+    AGE_S_FIELD_NUMBER: _builtins.int
+    image: _builtins.str
+    """The image's name in the files."""
+    service: _builtins.str
+    """The service that has the build."""
+    may_pull: _builtins.bool
+    """The files allow the image to come from a registry instead."""
+    may_build: _builtins.bool
+    """The client builds it if the manager asks for that."""
+    is_wanted: _builtins.bool
+    """A flag or the `pull_policy` asks for a build, which has not run yet."""
+    is_built: _builtins.bool
+    """This command has built it."""
+    is_sent: _builtins.bool
+    """This command has pushed or uploaded it."""
+    reference: _builtins.str
+    """The local image's name by content; `image`, if that takes a push. Empty: there is none."""
+    content: _builtins.str
+    """The digest of the local image's content. Empty: unknown."""
+    age_s: _builtins.float
+    """Seconds since the client's Docker got the image, at the latest. Absent: unknown."""
+    @_builtins.property
+    def wanted_platforms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The platforms that the files ask for. Empty: the nodes decide."""
+
+    @_builtins.property
+    def platforms(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The local image's platforms. Empty: unknown."""
+
+    def __init__(
+        self,
+        *,
+        image: _builtins.str = ...,
+        service: _builtins.str = ...,
+        wanted_platforms: _abc.Iterable[_builtins.str] | None = ...,
+        may_pull: _builtins.bool = ...,
+        may_build: _builtins.bool = ...,
+        is_wanted: _builtins.bool = ...,
+        is_built: _builtins.bool = ...,
+        is_sent: _builtins.bool = ...,
+        reference: _builtins.str = ...,
+        content: _builtins.str = ...,
+        platforms: _abc.Iterable[_builtins.str] | None = ...,
+        age_s: _builtins.float | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_age_s", b"_age_s", "age_s", b"age_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_s", b"_age_s", "age_s", b"age_s", "content", b"content", "image", b"image", "is_built", b"is_built", "is_sent", b"is_sent", "is_wanted", b"is_wanted", "may_build", b"may_build", "may_pull", b"may_pull", "platforms", b"platforms", "reference", b"reference", "service", b"service", "wanted_platforms", b"wanted_platforms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__age_s: _TypeAlias = _typing.Literal["age_s"]  # noqa: Y015
+    _WhichOneofArgType__age_s: _TypeAlias = _typing.Literal["_age_s", b"_age_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__age_s) -> _WhichOneofReturnType__age_s | None: ...
+
+Global___LocalBuild: _TypeAlias = LocalBuild  # noqa: Y015
 
 @_typing.final
 class ClientHost(_message.Message):
@@ -668,6 +750,7 @@ class DeployNeed(_message.Message):
     STEP_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
+    IMAGES_FIELD_NUMBER: _builtins.int
     step: Global___ClientStep.ValueType
     """What to do."""
     @_builtins.property
@@ -678,16 +761,21 @@ class DeployNeed(_message.Message):
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For `RENEW_VOLUMES`: the services that are recreated."""
 
+    @_builtins.property
+    def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For `BUILD` and `SEND_IMAGES`: the images, as in `LocalBuild.image`."""
+
     def __init__(
         self,
         *,
         step: Global___ClientStep.ValueType = ...,
         source: _spec_pb2.ProjectSource | None = ...,
         services: _abc.Iterable[_builtins.str] | None = ...,
+        images: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["services", b"services", "source", b"source", "step", b"step"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["images", b"images", "services", b"services", "source", b"source", "step", b"step"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

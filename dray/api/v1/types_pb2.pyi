@@ -265,7 +265,6 @@ class WriteOptions(_message.Message):
     STOP_GRACE_S_FIELD_NUMBER: _builtins.int
     WITH_RISKS_FIELD_NUMBER: _builtins.int
     SUMMARIZES_RISKS_FIELD_NUMBER: _builtins.int
-    RUNNING_IMAGES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.bytes
     """Chosen by the caller, new for every intent, the same for a retry of it: a repeated call
     returns the first one's result. Kept for 1 h. Must be set.
@@ -285,13 +284,6 @@ class WriteOptions(_message.Message):
     """The dry run of an apply also warns of what the loss of a node would take down afterwards."""
     summarizes_risks: _builtins.bool
     """With `with_risks`: one warning names the services whose outage loses no data."""
-    @_builtins.property
-    def running_images(self) -> _containers.RepeatedCompositeFieldContainer[Global___RunningImage]:
-        """Images that tasks still run, although their tag names another one now. If an apply, a restart
-        or a revert replaces these tasks, their revisions name that image from then on, so that a
-        rollback returns to it.
-        """
-
     def __init__(
         self,
         *,
@@ -301,11 +293,10 @@ class WriteOptions(_message.Message):
         stop_grace_s: _builtins.float | None = ...,
         with_risks: _builtins.bool = ...,
         summarizes_risks: _builtins.bool = ...,
-        running_images: _abc.Iterable[Global___RunningImage] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "if_revision", b"if_revision", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "dry_run", b"dry_run", "if_revision", b"if_revision", "request_id", b"request_id", "running_images", b"running_images", "stop_grace_s", b"stop_grace_s", "summarizes_risks", b"summarizes_risks", "with_risks", b"with_risks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "dry_run", b"dry_run", "if_revision", b"if_revision", "request_id", b"request_id", "stop_grace_s", b"stop_grace_s", "summarizes_risks", b"summarizes_risks", "with_risks", b"with_risks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
@@ -317,44 +308,6 @@ class WriteOptions(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__stop_grace_s) -> _WhichOneofReturnType__stop_grace_s | None: ...
 
 Global___WriteOptions: _TypeAlias = WriteOptions  # noqa: Y015
-
-@_typing.final
-class RunningImage(_message.Message):
-    """The image of a service's tasks, which has no pin.
-    python: skip
-    """
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    SERVICE_FIELD_NUMBER: _builtins.int
-    REVISION_FIELD_NUMBER: _builtins.int
-    IMAGE_ID_FIELD_NUMBER: _builtins.int
-    NEXT_IMAGE_ID_FIELD_NUMBER: _builtins.int
-    service: _builtins.str
-    """The service's name in the project."""
-    revision: _builtins.int
-    """The newest revision that the tasks match, as in `Task.runs_revision`; 0: the service's newest."""
-    image_id: _builtins.str
-    """The image's id in their node's engine: "sha256:" and 64 hexadecimal digits. Empty: unknown."""
-    next_image_id: _builtins.str
-    """The id of the image that the tag names now, which the new revision is to name. A node must have
-    it under the name from `dray.images.imported_reference`. Empty: the revision has only the tag.
-    """
-    def __init__(
-        self,
-        *,
-        service: _builtins.str = ...,
-        revision: _builtins.int = ...,
-        image_id: _builtins.str = ...,
-        next_image_id: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_id", b"image_id", "next_image_id", b"next_image_id", "revision", b"revision", "service", b"service"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RunningImage: _TypeAlias = RunningImage  # noqa: Y015
 
 @_typing.final
 class PageRequest(_message.Message):

@@ -314,6 +314,8 @@ def _image_digest_change(old: ServiceSpec, new: ServiceSpec) -> Change | None:
     before, after = (s.image_pin.digest if s.image_pin else s.image_content for s in (old, new))
     if before == after or old.task.container.image.reference != new.task.container.image.reference:
         return None
+    if not (before or new.image_pin) and old.task.force == new.task.force:
+        return None  # the stored revision gets the content too
     return Change(
         f"services.{new.name}.image.digest", abbreviate_digests(before), abbreviate_digests(after)
     )

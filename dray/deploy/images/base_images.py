@@ -16,12 +16,11 @@ from dray.deploy.images.base_results import BaseImage
 from dray.deploy.images.build_command import override_build
 from dray.deploy.images.build_graph import find_final_base, list_bases_of
 from dray.deploy.images.docker_client import inspect_local_images, is_unknown_to_registry
-from dray.deploy.images.pull_results import PullStatus
 from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.images import full_name, is_reference, registry_of
 from dray.model import NodeCondition
 from dray.utils.programs import run_program
-from dray.views import ImageInfo, ImageLookup, ImageQuery
+from dray.views import ImageInfo, ImageLookup, ImageQuery, PullStatus
 
 if TYPE_CHECKING:
     from dray.client import Client

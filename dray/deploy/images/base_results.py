@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dray.deploy.images.pull_results import PullStatus
+from dray.views import PullStatus
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ Every key is passed to Docker. Keys that only BuildKit supports make it `docker 
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -155,25 +155,3 @@ def _format_secret_option(mount: Mapping[str, Any], secrets: Mapping[str, Any]) 
     if definition.get("environment"):
         return f"id={name},env={definition['environment']}"
     return f"id={name},src={definition.get('file') or source}"
-
-
-def select_builds(
-    builds: Sequence[Build],
-    services: Mapping[str, Any],
-    present: Container[str],
-    *,
-    is_forced: bool,
-) -> list[Build]:
-    """Return the builds to run: all if forced, else missing images and `pull_policy: build`.
-
-    Args:
-        services: The canonical services.
-        present: References that this host's Docker has.
-    """
-    return [
-        build
-        for build in builds
-        if is_forced
-        or build.image not in present
-        or services[build.service].get("pull_policy") == "build"
-    ]

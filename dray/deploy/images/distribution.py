@@ -13,8 +13,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from dray.cluster.platforms import get_node_platform, normalize_platform
 from dray.deploy.images.docker_client import LocalImage, save_image
-from dray.deploy.images.platforms import get_node_platform, normalize_platform
 from dray.errors import DrayError, InvalidRequest, NotFound, ResourceExhausted
 from dray.image_archive import compute_chain_ids, omit_held_layers
 from dray.images import (

@@ -7,6 +7,7 @@ else uses the `docker` SDK, which is imported only when there is something to as
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import json
 import re
@@ -14,6 +15,7 @@ import shutil
 import tempfile
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from dray.deploy.images.build_command import BuildCommand
@@ -49,6 +51,8 @@ class LocalImage:
         layers: The digests of its layers, the lowest first. Empty: it can only be sent whole.
         architecture: The one that these layers are for; the image may have others too.
         platforms: All that it has, such as "linux/arm/v7". Empty: the engine does not list them.
+        content: Like `content_digest`, but for either store. Empty: unknown.
+        age_s: The time since it got a tag, or else since it was built. None: unknown.
     """
 
     image_id: str
@@ -57,6 +61,8 @@ class LocalImage:
     layers: tuple[str, ...] = ()
     architecture: str = ""
     platforms: tuple[str, ...] = ()
+    content: str = ""
+    age_s: float | None = None
 
 
 def inspect_local_images(references: Iterable[str]) -> dict[str, LocalImage]:
@@ -72,14 +78,30 @@ def inspect_local_images(references: Iterable[str]) -> dict[str, LocalImage]:
 
     images = {}
     with _open_engine_session("inspect the local images") as api:
+        # The engine may be in a virtual machine or on another host, with its own clock.
+        read_now = functools.cache(lambda: _parse_time(api.info().get("SystemTime")))
         for reference in references:
             with contextlib.suppress(ImageNotFound):
                 inspection = api.inspect_image(reference)
                 image = _parse_inspection(reference, inspection)
                 if inspection.get("Descriptor"):  # containerd's store, from Docker 28 on
                     image = replace(image, platforms=_fetch_platforms(api, image.image_id))
+                # The classic store records no time for a pull or a load.
+                tagged = _parse_time((inspection.get("Metadata") or {}).get("LastTagTime"))
+                if (since := tagged or _parse_time(inspection.get("Created"))) and (
+                    now := read_now()
+                ):
+                    image = replace(image, age_s=(now - since).total_seconds())
                 images[reference] = image
     return images
+
+
+def _parse_time(text: str | None) -> datetime | None:
+    """Return one of the engine's timestamps; it writes the year 1 for none."""
+    with contextlib.suppress(ValueError):  # then it is unknown
+        if (moment := datetime.fromisoformat(text or "")).year > 1:
+            return moment
+    return None
 
 
 def _fetch_platforms(api: EngineSession, image_id: str) -> tuple[str, ...]:
@@ -107,14 +129,17 @@ def _parse_inspection(reference: str, inspection: dict[str, Any]) -> LocalImage:
     name = name.removeprefix(f"{DOCKER_HUB}/")  # Docker leaves its own registry out
     digests = dict(text.split("@", 1) for text in inspection.get("RepoDigests") or ())
     # Only containerd's image store uses the registry digest as the image id.
-    content = compute_content_digest(inspection) if image_id in digests.values() else ""
+    is_classic = image_id not in digests.values()
     layers = tuple((inspection.get("RootFS") or {}).get("Layers") or ())
     architecture = inspection.get("Architecture") or ""
-    is_single = architecture and not content  # the classic store has one platform for a name
+    is_single = architecture and is_classic  # that store has one platform for a name
     platforms = (f"{inspection.get('Os') or 'linux'}/{architecture}",) if is_single else ()
     # An engine may describe nothing of an incomplete image; all builds would then look alike.
-    content = content if architecture else ""
-    return LocalImage(image_id, digests.get(name, ""), content, layers, architecture, platforms)
+    content = compute_content_digest(inspection) if architecture else ""
+    named = "" if is_classic else content
+    return LocalImage(
+        image_id, digests.get(name, ""), named, layers, architecture, platforms, content
+    )
 
 
 def is_unknown_to_registry(reference: str) -> bool:

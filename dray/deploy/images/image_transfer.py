@@ -7,7 +7,6 @@ every reachable node that lacks them.
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
@@ -15,15 +14,14 @@ from dray.clock import SystemClock
 from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import Unavailable
-from dray.images import is_sent, names_registry, sent_reference
+from dray.images import names_registry, sent_reference
 from dray.utils.polling import poll
 
 if TYPE_CHECKING:
     from typing import TextIO
 
     from dray.client import Client
-    from dray.compose import Build
-    from dray.model import ProjectSpec, ServiceSpec
+    from dray.model import ProjectSpec
     from dray.views import Node
 
 
@@ -32,50 +30,11 @@ FIRST_NODE_TIMEOUT_S: Final = 15.0  # for a new leader to be elected
 POLL_INTERVAL_S: Final = 0.5
 
 
-def select_images_to_send(
-    builds: tuple[Build, ...], images: Mapping[str, LocalImage]
-) -> dict[str, LocalImage]:
-    """Return the built images that go to no registry, by their new reference.
-
-    Args:
-        images: Those of them that this host has, by reference.
-    """
-    built = {build.image: images[build.image] for build in builds if build.image in images}
-    return {
-        sent_reference(reference, image.content_digest or image.image_id): image
-        for reference, image in built.items()
-        if not names_registry(reference)
-    }
-
-
-def get_content_reference(reference: str, images: Mapping[str, LocalImage]) -> str:
-    """Return the reference by content of a built image; any other reference as it is."""
-    image = images.get(reference)
-    if image is None:
-        return reference
-    if not names_registry(reference):
-        return sent_reference(reference, image.content_digest or image.image_id)
-    return f"{reference}@{image.registry_digest}" if image.registry_digest else reference
-
-
-def with_content_references(project: ProjectSpec, images: Mapping[str, LocalImage]) -> ProjectSpec:
-    """Return the project with its built images referenced by content."""
-    services = (
-        with_reference(spec, get_content_reference(spec.task.container.image.reference, images))
-        for spec in project.services
-    )
-    return dataclasses.replace(project, services=tuple(services))
-
-
-def with_reference(service: ServiceSpec, reference: str) -> ServiceSpec:
-    """Return a service with another name for its image."""
-    from dray.model import PullPolicy
-
-    image = dataclasses.replace(service.task.container.image, reference=reference)
-    if is_sent(reference):  # there is nowhere to pull it from
-        image = dataclasses.replace(image, pull_policy=PullPolicy.MISSING)
-    container = dataclasses.replace(service.task.container, image=image)
-    return dataclasses.replace(service, task=dataclasses.replace(service.task, container=container))
+def get_content_reference(name: str, image: LocalImage) -> str:
+    """Return the reference by content of a built image; its name, until its registry has it."""
+    if not names_registry(name):
+        return sent_reference(name, image.content_digest or image.image_id)
+    return f"{name}@{image.registry_digest}" if image.registry_digest else name
 
 
 async def send_images(
@@ -96,8 +55,8 @@ async def send_images(
     Raises:
         DrayError: An image reached no node, or no node is reachable.
     """
+    from dray.cluster.platforms import get_node_platform, list_node_platforms
     from dray.deploy.images.distribution import ImageDistribution, select_related_images
-    from dray.deploy.images.platforms import get_node_platform, list_node_platforms
 
     nodes = await _wait_for_reachable_nodes(client)
     previous = (

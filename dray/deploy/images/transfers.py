@@ -11,6 +11,8 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.live import Live
 
+    from dray.views import ImageProgress
+
 
 REDRAWS_PER_S: Final = 8
 NODE_NAMES_SHOWN_MAX: Final = 3
@@ -59,7 +61,6 @@ class TransferDisplay:
 
     def __init__(self, stream: TextIO, *, is_color: bool = True) -> None:
         """Write to a stream, starting with the first update."""
-        self.warnings: list[str] = []
         self._stream = stream
         self._is_color = is_color
         self._is_terminal = can_redraw(stream)
@@ -82,9 +83,19 @@ class TransferDisplay:
             print(text, file=self._stream, flush=True)
 
     def warn(self, text: str) -> None:
-        """Print a warning, and add it to `warnings`."""
-        self.warnings.append(text)
+        """Print a warning."""
         self.print_line(f"dray: warning: {text}")
+
+    def show_pull(self, progress: ImageProgress) -> None:
+        """Show what the manager reports of a pull."""
+        if progress.summary:
+            self.print_line(progress.summary, is_progress=True)
+        elif progress.is_finished:
+            self.mark_finished(progress.image, progress.node)
+        else:
+            self.record_progress(
+                "pulling", progress.image, progress.node, progress.done_bytes, progress.total_bytes
+            )
 
     def record_progress(
         self, verb: str, image: str, node: str, done_bytes: int, total_bytes: int = 0

@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any
 
-from dray.cluster.running_images import RunningImage
 from dray.errors import RevisionConflict
 from dray.model import RevisionOutcome, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import RequestId, TaskId
@@ -17,6 +16,7 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.staging import KeyReservation
 from dray.scheduler.store.interface import Compare, CompareField, Operation, Put
+from dray.views import TagPin
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,9 @@ class WriteContext:
         stop_grace_s: The grace period of the tasks that it stops; None: their own.
         stopped_replicas: Services that it leaves without replicas, each with the number that
             `dray start` gives it.
-        running_images: The images of tasks whose tag names another image now.
+        tag_pins: The project's table of images, as a deployment has chosen it; None: it has not.
+        earlier_contents: Services, each with the content that its revisions without an identity of
+            their image have run.
         has_service_ended: Returns whether all slots of a service's newest revision have exited
             permanently. None: unknown.
         has_ended_replica: Returns whether a replica of a service has ended, and is not restarted.
@@ -60,7 +62,8 @@ class WriteContext:
     data_snapshot_id: str = ""
     stop_grace_s: float | None = None
     stopped_replicas: tuple[tuple[str, int], ...] = ()
-    running_images: tuple[RunningImage, ...] = ()
+    tag_pins: tuple[TagPin, ...] | None = None
+    earlier_contents: tuple[tuple[str, str], ...] = ()
     has_service_ended: Callable[[ServiceRecord], bool] | None = None
     has_ended_replica: Callable[[ServiceKey], bool] = lambda _: False
     is_service_working: Callable[[ServiceRecord], bool] | None = None

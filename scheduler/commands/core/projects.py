@@ -72,7 +72,6 @@ from dray.scheduler.commands.core.rules.writable_projects import (
     refuse_if_busy,
 )
 from dray.scheduler.commands.core.rules.writers import check_orphan_takeover
-from dray.scheduler.commands.core.running_images import name_running_images
 from dray.scheduler.commands.core.transaction import ReplyMaker, ServiceEdit, project_draft
 from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.state.core.changes import (
@@ -188,7 +187,6 @@ def apply_project(
     files = {name: _choose_files(snapshot, wanted, one, sent) for name, one in prepared.items()}
     effects = _diff_services(snapshot, spec, prepared, wanted.contents, files)
     edits = _edit_applied_services(snapshot, wanted, call, prepared, effects, files)
-    edits = name_running_images(snapshot, project, edits, call.running_images)
     for name in absent:
         edits[name] = ServiceEdit(ChangeKind.REMOVED if name in removed else ChangeKind.KEPT)
     kept = [before[name].spec for name in sorted(absent - removed)]
@@ -840,7 +838,6 @@ def restart_services(
         name: _restart_edit(snapshot, record, find_service(snapshot, project, name))
         for name in named
     }
-    edits = name_running_images(snapshot, project, edits, call.running_images)
     return _draft_restart(snapshot, call, record, edits)
 
 
@@ -928,7 +925,7 @@ def revert_service(
         snapshot,
         call,
         dataclasses.replace(record, spec=merged),
-        name_running_images(snapshot, project, {service: edit}, call.running_images),
+        {service: edit},
         lambda _, changes: RevertServiceResponse(service=changes[0], to_revision=older.revision),
     )
 

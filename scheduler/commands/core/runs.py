@@ -94,7 +94,7 @@ def run_service(
         operations.append(Put(PUBLISHED_PORTS_GUARD_KEY, project.encode()))
         compares.append(_compare_unchanged(snapshot, PUBLISHED_PORTS_GUARD_KEY))
     compares.append(_compare_unchanged(snapshot, service_key(key)))
-    tags = follow_service_changes(snapshot, project, {key: run_record})  # it may not be deployed
+    tags = follow_service_changes(snapshot, project, {key: run_record}, call)
     compares += tags.compares
     operations += tags.operations
     reply = RunServiceResponse(run=run_record.spec.name, number=run.number)

@@ -1,4 +1,4 @@
-"""Drafts the writes of what a project's image tags mean; `dray.cluster.tag_pins` has the rules."""
+"""Drafts the writes of what a project's image tags mean; `image_table` has the rules."""
 
 from __future__ import annotations
 
@@ -7,13 +7,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cluster.tag_pins import ProjectTags
 from dray.errors import InvalidRequest
 from dray.images import full_name, is_digest, is_reference
 from dray.model import ImagePin, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
-from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.commands.core.image_table import ImageTable
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.image_records import TagPinsRecord
 from dray.scheduler.store.core.keys import project_key, tag_pins_key
@@ -32,7 +31,7 @@ class TagWrites:
 
     Attributes:
         pins: What the tags mean afterwards, which a release stores.
-        has_new_images: A tag has another meaning afterwards, which makes a release.
+        has_new_images: A service that is not deployed gets another image, which makes a release.
     """
 
     compares: tuple[Compare, ...] = ()
@@ -41,32 +40,33 @@ class TagWrites:
     has_new_images: bool = False
 
 
-def read_tags(snapshot: Snapshot, project: str) -> ProjectTags:
-    """Return what the tags of a project mean."""
-    deployed = {name: record.spec for name, record in services_of(snapshot, project).items()}
-    return ProjectTags(snapshot.tag_pins.get(project, ()), deployed)
-
-
 def follow_service_changes(
     snapshot: Snapshot,
     project: str,
     changed: Mapping[ServiceKey, ServiceRecord | None],
+    call: WriteContext,
     *,
-    restored: Sequence[TagPin] = (),
+    restored: Sequence[TagPin] | None = None,
 ) -> TagWrites:
     """Return the writes that go with new revisions, and with removals (None) of services.
 
     Args:
-        restored: The pins of the release that a revert returns to.
+        restored: The pins of the release that a revert returns to; None: it is no such revert.
     """
-    tags = read_tags(snapshot, project)
+    tags = ImageTable(snapshot, project, call.tag_pins)
     records = [record for record in changed.values() if record is not None]
     reverted = {record.spec.name for record in records if record.reverted_from}
     for key, record in changed.items():
         if record is None and (old := snapshot.services.get(key)) is not None:
             tags.record_removal(old.spec)
-    tags.record_revisions([record.spec for record in records], reverted)
-    has_new_images = tags.restore(restored)
+    tags.record_revisions([record.spec for record in records], reverted, call.now_unix_s)
+    if restored is not None:
+        kept = (
+            old for name, old in tags.deployed.items() if ServiceKey(project, name) not in changed
+        )
+        tags.restore(restored, [record.spec for record in (*records, *kept)], call.now_unix_s)
+    is_chosen = restored is not None or call.tag_pins is not None
+    has_new_images = is_chosen and tags.has_moved_idle_names(snapshot.tag_pins.get(project, ()))
     writes = _build_writes(snapshot, project, tags)
     return dataclasses.replace(writes, has_new_images=has_new_images)
 
@@ -85,13 +85,14 @@ def set_tag_pins(
     if len(digests) > TAGS_PER_REQUEST_MAX:
         message = f"the request has {len(digests)} tags; the limit is {TAGS_PER_REQUEST_MAX}"
         raise InvalidRequest(message, context={"field": "digests"})
-    tags = read_tags(snapshot, project)
+    tags = ImageTable(snapshot, project)
     for reference, digest in digests.items():
         if not is_reference(reference) or "@" in reference or (digest and not is_digest(digest)):
             message = f"{reference[:100]!r} needs to be an image tag with a sha256 digest"
             raise InvalidRequest(message, context={"field": "digests"})
         if digest:
-            tags.move(full_name(reference), ImagePin(digest, call.now_unix_s))
+            pin = ImagePin(digest, call.now_unix_s)
+            tags.move(TagPin(full_name(reference), pin, chosen_unix_s=call.now_unix_s))
         else:
             tags.forget(full_name(reference))
     writes = _build_writes(snapshot, project, tags)
@@ -103,11 +104,11 @@ def set_tag_pins(
     )
 
 
-def _build_writes(snapshot: Snapshot, project: str, tags: ProjectTags) -> TagWrites:
+def _build_writes(snapshot: Snapshot, project: str, tags: ImageTable) -> TagWrites:
     key, pins = tag_pins_key(project), tags.pins
-    if pins == snapshot.tag_pins.get(project, ()) or key in snapshot.damaged:
+    if set(pins) == set(snapshot.tag_pins.get(project, ())) or key in snapshot.damaged:
         return TagWrites(pins=snapshot.tag_pins.get(project, ()))
-    while len(value := encode(TagPinsRecord(pins))) > RECORD_BYTES_MAX:
+    while len(value := encode(_build_record(pins))) > RECORD_BYTES_MAX:
         pins = pins[len(pins) // 8 + 1 :]  # a tag that is forgotten is resolved again
     revision = snapshot.mod_revisions.get(key, StoreRevision(0))
     operations: list[Operation] = [Put(key, value) if pins else Delete(key)]
@@ -117,3 +118,8 @@ def _build_writes(snapshot: Snapshot, project: str, tags: ProjectTags) -> TagWri
             Delete(min(map(tag_pins_key, removed), key=snapshot.mod_revisions.__getitem__))
         )
     return TagWrites((Compare(key, CompareField.MOD_REVISION, revision),), tuple(operations), pins)
+
+
+def _build_record(pins: tuple[TagPin, ...]) -> TagPinsRecord:
+    undigested = tuple(pin for pin in pins if not pin.pin.digest)
+    return TagPinsRecord(tuple(pin for pin in pins if pin.pin.digest), undigested)

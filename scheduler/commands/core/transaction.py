@@ -39,6 +39,7 @@ from dray.scheduler.commands.core.history import (
     ReleaseOrigin,
     with_commit,
 )
+from dray.scheduler.commands.core.image_table import get_tag, read_image
 from dray.scheduler.commands.core.rules.addresses import (
     allocate_vip,
     check_static_addresses,
@@ -118,7 +119,6 @@ class ServiceEdit:
         is_in_place: Its tasks stop, and start again in their containers.
         skips_comparison: As in `ServiceRecord`.
         files: As in `ServiceRecord`; None: those of the revision that comes back, or of the last.
-        amended_specs: The specs that stored revisions have from now on, by their numbers.
     """
 
     kind: ChangeKind
@@ -131,7 +131,6 @@ class ServiceEdit:
     is_in_place: bool = False
     skips_comparison: bool = False
     files: tuple[ContentRef, ...] | None = None
-    amended_specs: tuple[tuple[ServiceRevision, ServiceSpec], ...] = ()
 
 
 def project_draft(
@@ -235,11 +234,7 @@ class _ProjectWrite:
         key = ServiceKey(self._project, name)
         old = self._snapshot.services.get(key)
         before = old.revision if old else 0
-        for revision, spec in edit.amended_specs:
-            stored = self._amended.get((key, revision))
-            stored = stored or self._snapshot.service_revision(key, revision)
-            assert stored is not None, (key, revision)
-            self._amended[key, revision] = dataclasses.replace(stored, spec=spec)
+        self._name_earlier_content(key)
         if edit.spec is not None:
             number = self._add_revision(key, old, edit, edit.spec)
             return ServiceChange(name, edit.kind, number, before, edit.changes)
@@ -248,6 +243,19 @@ class _ProjectWrite:
             if old is not None and old.vip:
                 self._changed_address_owners[old.vip] = None
         return ServiceChange(name, edit.kind, before, before)
+
+    def _name_earlier_content(self, key: ServiceKey) -> None:
+        """Complete the revisions that have no identity of their image, once that is known.
+
+        A rollback to one of them would otherwise run whatever its tag names by then.
+        """
+        if content := dict(self._write_context.earlier_contents).get(key.service):
+            tag = get_tag(self._snapshot.services[key].spec)
+            for stored in self._stored_histories[key]:
+                record = self._amended.get((key, stored.revision), stored)
+                if read_image(record.spec) is None and get_tag(record.spec) == tag:
+                    spec = dataclasses.replace(record.spec, image_content=content)
+                    self._amended[key, record.revision] = dataclasses.replace(record, spec=spec)
 
     def _add_revision(
         self, key: ServiceKey, old: ServiceRecord | None, edit: ServiceEdit, spec: ServiceSpec
@@ -343,15 +351,20 @@ class _ProjectWrite:
         unchanged = Compare(
             project_key(self._project), CompareField.MOD_REVISION, self._project_revision
         )
-        restored = self._origin.restored.images if self._origin.restored else ()
+        restored = self._origin.restored.images if self._origin.restored else None
         tags = follow_service_changes(
-            self._snapshot, self._project, self._changed_services, restored=restored
+            self._snapshot,
+            self._project,
+            self._changed_services,
+            self._write_context,
+            restored=restored,
         )
         record, is_release = self._add_release(record, changes, tags)
-        if not (self._changed_services or is_release) and record == self._stored_project:
+        is_changed = self._changed_services or is_release or self._write_context.earlier_contents
+        if not is_changed and record == self._stored_project:
             reply = reply_of(self._project_revision, changes)
-            puts = self._build_extra_puts(self._snapshot)
-            return Draft((unchanged,), puts, self._snapshot, reply, self._project)
+            puts = (*self._build_extra_puts(self._snapshot), *tags.operations)
+            return Draft((unchanged, *tags.compares), puts, self._snapshot, reply, self._project)
         in_use = self._write_context.revisions_in_use or self._kept_revisions
         # An address that was just chosen may be one that was taken for the service before.
         static = static_address_claims(

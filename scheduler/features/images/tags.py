@@ -24,7 +24,9 @@ class TagHandlers(Handlers):
     async def _list_pins(self, request: cluster_pb2.ListTagPinsRequest) -> HandlerResult:
         state = self._states.current()
         pins = state.snapshot.tag_pins.get(check_project_name(request.project), ())
-        return HandlerResult(ListTagPinsResponse(pins=pins), state)
+        return HandlerResult(
+            ListTagPinsResponse(pins=tuple(pin for pin in pins if pin.pin.digest)), state
+        )
 
     @Rpc("SetTagPins", Right.DEPLOY, Routing.LOCAL)
     async def _set_pins(self, request: cluster_pb2.SetTagPinsRequest) -> HandlerResult:

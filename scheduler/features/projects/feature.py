@@ -14,6 +14,7 @@ from dray.scheduler.features.projects.explain import ExplainHandler
 from dray.scheduler.features.projects.jobs import JobHandlers
 from dray.scheduler.features.projects.large_projects import LargeProjectHandlers
 from dray.scheduler.features.projects.pipeline.handlers import DeployHandlers
+from dray.scheduler.features.projects.pipeline.pulls import PullHandlers
 from dray.scheduler.features.projects.reads import ProjectReadHandlers
 from dray.scheduler.features.projects.secrets import SecretHandlers
 from dray.scheduler.features.projects.writes import ProjectWriteHandlers
@@ -38,6 +39,7 @@ PROJECTS: Final = Feature(
         ProjectWriteHandlers,
         LargeProjectHandlers,
         DeployHandlers,
+        PullHandlers,
         BundleHandlers,
         JobHandlers,
         SecretHandlers,

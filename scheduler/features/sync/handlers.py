@@ -12,7 +12,6 @@ from typing import Final
 from dray.access.identity import Identity, IdentityKind
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto, refuse_unknown_fields, to_bytes
-from dray.deploy.images.prepull import PULL_FAILURE_HINT
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
 from dray.model import EventKind, EventLevel
 from dray.names import RequestId, check_project_name, id_bytes
@@ -23,6 +22,7 @@ from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.projects import ApplyRequest
 from dray.scheduler.commands.event_commit import commit_with_events
+from dray.scheduler.features.images.lookups import PULL_FAILURE_HINT
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
 from dray.scheduler.features.projects.compose.bundles import BundleHandlers, format_warnings
 from dray.scheduler.features.projects.pipeline.pipeline import DeployCall

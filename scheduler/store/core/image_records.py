@@ -12,3 +12,9 @@ class TagPinsRecord:
     """What the image tags of a project mean, the last changed one last. It outlasts the project."""
 
     pins: tuple[TagPin, ...] = ()
+    undigested: tuple[TagPin, ...] = ()  # apart, since 904913595 would take them for pins
+
+    @property
+    def all_pins(self) -> tuple[TagPin, ...]:
+        """The whole table."""
+        return (*self.pins, *self.undigested)

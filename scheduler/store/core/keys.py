@@ -106,7 +106,7 @@ class KeyKind(enum.Enum):
     RELEASE = "releases", 2, ReleaseRecord, "releases", _parse_release
     SYNC = "syncs", 1, records.SyncRecord, "syncs"
     TAKEOVER = "takeovers", 1, Takeover, "takeovers"
-    TAG_PINS = "tag-pins", 1, TagPinsRecord, "tag_pins", str, attrgetter("pins")
+    TAG_PINS = "tag-pins", 1, TagPinsRecord, "tag_pins", str, attrgetter("all_pins")
     BACKUP_TARGET = "backup-targets", 1, BackupTargetRecord, "backup_targets"
     BACKUP_STATUS = "status/backups", 2, BackupStatus, "backup_statuses", VolumeKey
     PROTECTION = "protection", 0, ProtectionRecord, "protection"

@@ -10,7 +10,7 @@ releases of a project that has none stored are inferred in `releases`.
 These rules stand elsewhere, because the command line or the nodes need them too:
 
 - `dray.cluster.route_locks`: a route that has its lock, but has lost its restriction.
-- `dray.cluster.tag_pins`: a tag that is pinned only in its services.
+- `commands.core.image_table`: a tag whose image only its services name.
 - `dray.compose.mounts.places.list_local_paths`: a service without `local_paths`.
 
 And these, because they need the nodes' reports or a layer above the store:

@@ -2991,18 +2991,24 @@ class TagPinsRecord(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PINS_FIELD_NUMBER: _builtins.int
+    UNDIGESTED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def pins(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_pb2.TagPin]:
         """The last changed one last."""
+
+    @_builtins.property
+    def undigested(self) -> _containers.RepeatedCompositeFieldContainer[_cluster_pb2.TagPin]:
+        """Likewise, those without a digest, which 904913595 could not use."""
 
     def __init__(
         self,
         *,
         pins: _abc.Iterable[_cluster_pb2.TagPin] | None = ...,
+        undigested: _abc.Iterable[_cluster_pb2.TagPin] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["pins", b"pins"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pins", b"pins", "undigested", b"undigested"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -62,7 +62,7 @@ from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.interface import Committed, Delete, Operation, Put, Store, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls, client_channel, server
-from dray.views import DataInventory, Orphan, Role, User
+from dray.views import DataInventory, ImageInfo, Orphan, Role, User
 from tests.support.builders import CLUSTER_ID, EPOCH, a_node, an_id, node_id
 from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.fakes.store import MemoryData, MemoryStore
@@ -138,6 +138,13 @@ class FakeRelays:
         if request.inspect_data is not None:
             yield FakeRelay(self.inventories.get(node_id, [DataInventory()]), request)
             return
+        # Every apply asks the nodes for their tags; a script for something else is no response.
+        query, script = request.inspect_images, self.scripts.get(node_id, ())
+        is_for_apply = query and any(lookup.with_identity for lookup in query.images)
+        query = query or (request.project_images and request.project_images.query)
+        is_for_apply = is_for_apply or (query and query.in_registry and node_id not in self.scripts)
+        if is_for_apply and not any(isinstance(message, ImageInfo) for message in script):
+            raise Unavailable("the node has no stream")
         self.opened.append((node_id, request))
         if node_id not in self.scripts:
             raise Unavailable("the node has no stream")

@@ -179,15 +179,14 @@ async def test_up_asks_before_redeploying_with_a_different_env_file(
         await client.up(wait=False)
         builds = []
 
-        def build(_options, _output, loaded, *_, **_targets):
+        def build(self, names, *_):
             builds.append(1)
-            return loaded, {}
+            self._built.update(names)
 
-        monkeypatch.setattr("dray.deploy.deployment.build_images", build)
-        monkeypatch.setattr("dray.deploy.deployment.use_shared_images", lambda *a, **_: (a[2], {}))
+        monkeypatch.setattr("dray.deploy.images.local_builds.LocalBuilds.build", build)
         text = COMPOSE.replace("    secrets:", "    build: .\n    secrets:")
         await asyncio.to_thread((admin.home / "compose.yaml").write_text, text)
-        flags = (*flags, "--env-file", "staging.env")
+        flags = (*flags, "--build", "--env-file", "staging.env")
         status, err = await asyncio.to_thread(run_up, *flags, answer=answer)
         assert "from compose.yaml, not from compose.yaml with staging.env" in err
         assert ("[y/N]" in err) is asks

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 from collections.abc import AsyncIterator
 from dataclasses import replace
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,10 +13,9 @@ from dray.cli.views.lists import HistoryView
 from dray.cli.workflows.storage.cleanup import fetch_needed_images
 from dray.client import Write
 from dray.cluster.relay_messages import OpenRelay
-from dray.deploy.images.image_pins import pin_images
 from dray.errors import FailedPrecondition, ResourceExhausted
-from dray.images import DISK_FULL_KEY, SPACE_FREED_KEY, imported_reference
-from dray.model import ImageOptions, NodeCondition, NodeUsage, ServiceSpec
+from dray.images import DISK_FULL_KEY, SPACE_FREED_KEY
+from dray.model import ImageOptions, NodeUsage, ServiceSpec
 from dray.names import NodeId
 from dray.scheduler.features.images import lost_builds
 from dray.scheduler.features.images.cleanup import BUILD_CACHE_AGES_S, ImageCleanup
@@ -212,37 +209,3 @@ async def test_a_revert_to_a_removed_build_is_refused_and_shown_in_the_history(
         listed = await client.list_revisions("shop", "web", with_image_check=True)
         rows = HistoryView(listed.revisions, 0.0, without_image=listed.without_image).table().rows
         assert ["cannot be restored" in row[-1] for row in rows] == [False, False, True, False]
-
-
-@pytest.mark.parametrize("is_gone", [False, True])
-async def test_a_deployment_gives_up_an_imported_image_only_if_every_node_lacks_it(
-    is_gone, monkeypatch
-) -> None:
-    """After the loss of all nodes, `dray up` must be enough. A node that is down may have it."""
-    imported, notices = imported_reference("app:1", DIGEST), []
-    async with cluster() as made, made.client() as client:
-        await with_nodes(made, 1)
-        await client.apply_project(project_of(web(imported)))
-        node = SmallNode(5)
-        node.images = {} if is_gone else {imported: built(1)}
-        made.first.environment.relays.open = node.open
-
-        async def deploy() -> str:
-            project = await pin_images(
-                client, project_of(web("app:1")), {}, notices.append, pull=""
-            )
-            return project.services[0].task.container.image.reference
-
-        listed = await client.list_nodes()
-        down = replace(listed, nodes=(replace(listed.nodes[0], condition=NodeCondition.DOWN),))
-        for lists_before_outage in ([], [listed]):  # the second fails during the search
-            with monkeypatch.context() as patch:
-                lists = itertools.chain(lists_before_outage, itertools.repeat(down))
-                patch.setattr(type(client), "list_nodes", AsyncMock(side_effect=lists))
-                assert await deploy() == imported
-        assert await deploy() == ("app:1" if is_gone else imported)
-        assert any(imported in str(notice) for notice in notices) is is_gone
-
-        files = {"compose.yaml": "services: {web: {image: 'app:1'}}"}
-        response = await client.apply_compose(files, Write(dry_run=True), project="shop")
-        assert any(imported in warning for warning in response.header.warnings) is is_gone

@@ -97,7 +97,7 @@ async def test_up_with_a_nonexistent_tag_changes_nothing(
         made.report(running(a_task(1)))
         made.lead()
         relays = made.first.relays
-        assert not any(asked.fetch_image for _, asked in relays.opened)
+        assert {asked.fetch_image for _, asked in relays.opened} - {None} == {ImageFetch("web:1")}
         gone = NotFound("manifest unknown", context={"image": "web:22"})
         relays.scripts[node_id(1)] = [PullProgress("web:22", 0, 0), gone]
         capsys.readouterr()

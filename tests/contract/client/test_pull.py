@@ -15,7 +15,6 @@ from dray.images import full_name
 from dray.model import ImagePin
 from dray.names import RequestId
 from dray.scheduler.commands.core import tag_pins
-from dray.scheduler.features.projects.pipeline.images import ImageStep
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import project_key, rollout_key
 from dray.scheduler.store.core.records import RolloutVerdict
@@ -55,7 +54,8 @@ class Shop:
             error = NotFound("blob unknown", context={"image": image.reference})
             yield FakeRelay([error] if self.fetched[-1][1] in self.broken else [], request)
         elif query := request.inspect_images:
-            found = self.registry if query.in_registry else self.node_tags
+            pinned = {full_name(f"{tag}@{one}"): one for tag, one in self.registry.items()}
+            found = self.registry | pinned if query.in_registry else self.node_tags
             digests = [found.get(full_name(lookup.reference)) for lookup in query.images]
             infos = [
                 ImageInfo(index, digest, (digest,))
@@ -105,7 +105,7 @@ async def deployed_shop(directory, services=SERVICES):
         shop = Shop(made, client, directory)
         await shop.write(services)
         await shop.up()
-        shop.registry[TAG] = TWO
+        shop.registry[TAG], shop.fetched = TWO, []
         yield shop
 
 
@@ -180,13 +180,8 @@ async def test_a_new_service_gets_the_projects_image_and_a_policy_moves_it_for_a
         assert await shop.up() == [THREE, THREE]
 
 
-async def test_up_takes_a_docker_pull_on_its_node_or_says_that_it_does_not(tmp_path, monkeypatch):
+async def test_up_takes_a_docker_pull_on_a_node_or_says_that_it_does_not(tmp_path):
     """The node's tag stays behind after `dray pull`, and that is no pull."""
-
-    async def find_own_node(_):
-        return "n1"
-
-    monkeypatch.setattr(ImageStep, "_find_own_node", find_own_node)
     async with deployed_shop(tmp_path) as shop:
         shop.node_tags[TAG] = ONE
         await shop.run("pull")

@@ -52,7 +52,7 @@ TABLE = {
     "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade CheckDrain "
     "GetReboot": READERS,
     "ListTagPins ListRegistryLogins ListSecrets": f"{READERS} tenant",
-    "SetTagPins": WRITERS,
+    "SetTagPins PullImages": WRITERS,
     "RemoveKeptSecret": f"{WRITERS} admin-task deployer-task",
     "GetProtection": READERS,
     "ListDnsNames": READERS,

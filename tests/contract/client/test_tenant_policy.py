@@ -76,7 +76,7 @@ async def test_a_tenant_needs_an_allowance_for_privileged_services_and_exec():
         values = {"project": "shop", "service": "web", "command": "sh", "privileged": True}
         results = await call_all(made.first, log_in(TENANT.name), ["Exec"], **values)
         assert "exec --privileged" in results["Exec"].error
-        assert not made.first.relays.opened
+        assert not any(asked.exec for _, asked in made.first.relays.opened)
 
 
 async def test_a_tenants_image_calls_are_scoped_to_its_project_unless_allowed():

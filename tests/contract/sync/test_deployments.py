@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from dray.client import Write
-from dray.deploy.images.prepull import PULL_FAILURE_HINT
 from dray.errors import AlreadyExists, FailedPrecondition, RevisionConflict
 from dray.model import AttemptState, ContentKind, EnvVar
 from dray.scheduler.commands.contents import ProjectContentStore
+from dray.scheduler.features.images.lookups import PULL_FAILURE_HINT
 from dray.scheduler.features.projects.pipeline import images
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -177,7 +177,7 @@ async def test_a_commit_waits_for_a_running_migration(remote, monkeypatch, endin
             return []
 
         with monkeypatch.context() as patch:
-            patch.setattr(images, "prepull_images", start_migration)
+            patch.setattr(images.ImageStep, "fetch", start_migration)
             commit = await rig.commit({".env": "TAG=2"})
             await rig.client.run_sync("shop")
             await rig.wait(lambda _: rig.snapshot.syncs["shop"].finished_run == 2)
@@ -226,7 +226,7 @@ async def test_a_failed_pull_suggests_the_registry_auth_flag(remote, monkeypatch
     async def refuse(*_, **_options):
         raise FailedPrecondition("cannot pull", hint=PULL_FAILURE_HINT)
 
-    monkeypatch.setattr(images, "prepull_images", refuse)
+    monkeypatch.setattr(images.ImageStep, "fetch", refuse)
     async with sync_rig(remote) as rig:
         assert "--registry-auth" in (await rig.add(compose(1))).problems[0]
 

@@ -15,7 +15,7 @@ from tests.tools.manual.markdown import table
 
 RPCS: Final = frozenset(cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name)
 # The client uses these by itself, for a project that does not fit into one message.
-_INTERNAL_RPCS: Final = frozenset({"ApplyLargeProject", "Deploy", "GetLargeProject"})
+_INTERNAL_RPCS: Final = frozenset({"ApplyLargeProject", "Deploy", "GetLargeProject", "PullImages"})
 # The page's introduction covers them.
 _COMMON_FIELDS: Final = frozenset({"header", "next_page_token"})
 

@@ -1,52 +1,51 @@
-"""Checks the pinned digests of an apply, and adds the known ones that it does not mention."""
+"""Checks the identities of an apply's images, and adds the known ones that it does not mention."""
 
 from __future__ import annotations
 
-import dataclasses
+from dataclasses import replace
 
-from dray.cluster.tag_pins import ProjectTags
 from dray.errors import InvalidRequest
 from dray.images import is_digest
-from dray.model import ProjectSpec, ServiceRecord, ServiceSpec
-from dray.scheduler.state.core.lookup import services_of
+from dray.model import ProjectSpec, ServiceSpec
+from dray.scheduler.commands.core.image_table import (
+    ImageTable,
+    follows_tag,
+    get_reference,
+    is_same_image,
+    read_image,
+)
 from dray.scheduler.store.core.snapshot import Snapshot
 
 
 def with_image_pins(snapshot: Snapshot, spec: ProjectSpec) -> ProjectSpec:
-    """Return a project whose services have the pins that they are stored with.
+    """Return a project whose services have the identities that they are stored with.
 
     Raises:
-        InvalidRequest: A pin is not a digest.
+        InvalidRequest: An identity is not a digest.
     """
-    before = services_of(snapshot, spec.name)
-    deployed = {name: record.spec for name, record in before.items()}
-    tags = ProjectTags(snapshot.tag_pins.get(spec.name, ()), deployed)
-    services = tuple(
-        _with_image_pin(service, before.get(service.name), tags) for service in spec.services
-    )
-    return dataclasses.replace(spec, services=services)
+    table = ImageTable(snapshot, spec.name)
+    return replace(spec, services=tuple(_identify(service, table) for service in spec.services))
 
 
-def _with_image_pin(
-    service: ServiceSpec, record: ServiceRecord | None, tags: ProjectTags
-) -> ServiceSpec:
-    pin = service.image_pin
-    if pin is not None and not is_digest(pin.digest):
-        field = f"services.{service.name}.image_pin"
-        raise InvalidRequest(
-            f"{field}: {pin.digest[:100]!r} is not a sha256 digest", context={"field": field}
-        )
-    # Only a client can tell whether the tasks of a service without a pin have that image already.
-    is_unpinned = record is not None and record.spec.image_pin is None
-    if pin is None and not is_unpinned and (known := tags.find_next_pin(service)):
-        return dataclasses.replace(service, image_pin=known)
-    if record is None or record.spec.image_pin is None:
+def _identify(service: ServiceSpec, table: ImageTable) -> ServiceSpec:
+    digests = {"image_pin": service.image_pin.digest} if service.image_pin else {}
+    digests |= {"image_content": service.image_content} if service.image_content else {}
+    for name, digest in digests.items():
+        if not is_digest(digest):
+            field = f"services.{service.name}.{name}"
+            raise InvalidRequest(
+                f"{field}: {digest[:100]!r} is not a sha256 digest", context={"field": field}
+            )
+    record, known = table.deployed.get(service.name), table.find_next_image(service)
+    old = record.spec if record else service
+    if digests and get_reference(old) != get_reference(service):
+        # A program that reads a service and changes its image sends the old image's identity back.
+        is_old = (service.image_pin, service.image_content) == (old.image_pin, old.image_content)
+        if is_old and not is_same_image(known, read_image(service)) and follows_tag(service):
+            return replace(service, image_pin=None, image_content="")
+    if digests or service.pulls_for_each_run:
         return service
-    new, old = service.task.container.image, record.spec.task.container.image
-    if new.reference != old.reference:
-        # A program that reads a service and changes its image sends the old image's pin back.
-        is_stale = pin == record.spec.image_pin and pin != tags.find_next_pin(service)
-        return dataclasses.replace(service, image_pin=None) if is_stale else service
-    if pin is not None or not service.takes_pin:
-        return service
-    return dataclasses.replace(service, image_pin=record.spec.image_pin)
+    if record is not None and get_reference(old) == get_reference(service):
+        return replace(service, image_pin=old.image_pin, image_content=old.image_content)
+    has_pin = known and known.pin.digest and follows_tag(service)
+    return replace(service, image_pin=known.pin) if known and has_pin else service

@@ -10,9 +10,11 @@ from dray.cluster.revisions import list_protected_revisions
 from dray.images import (
     PROJECT_IMAGE_HOST,
     full_name,
+    imported_reference,
     is_copy,
     is_imported,
     is_sent,
+    project_image_name,
     registry_of,
     repository_of,
 )
@@ -79,6 +81,12 @@ def read_image_use(snapshot: Snapshot) -> ImageUse:
         for record in records:
             for name in map(full_name, record.local_image_names):
                 deployed_unix_s[name] = max(deployed_unix_s.get(name, 0.0), record.created_unix_s)
+    for project in snapshot.tag_pins.keys() & snapshot.projects.keys():
+        # The builds for runs and profiles go last. They cannot all stay: names fall out of use.
+        for image in (one for one in snapshot.tag_pins[project] if one.reference or one.content):
+            name = image.reference or imported_reference(image.tag, image.content)
+            for local in (full_name(name), project_image_name(project, name)):
+                deployed_unix_s.setdefault(local, image.chosen_unix_s)
     return ImageUse(frozenset(map(full_name, needed)), deployed_unix_s)
 
 

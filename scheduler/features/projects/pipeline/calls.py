@@ -33,7 +33,7 @@ def _index_handlers(app: Application) -> dict[str, tuple[Rpc, Callable[..., Any]
 class SchedulerCalls:
     """The calls of the caller in `header`, who may deploy the project that they name.
 
-    It has the methods of `ImageCalls` and `DirectoryCalls`.
+    It has the methods of `NodeCalls` and `DirectoryCalls`.
     """
 
     app: Application
@@ -119,11 +119,6 @@ class SchedulerCalls:
         find_project(snapshot, project)
         return views.GetProjectResponse(spec=project_spec(snapshot, project))
 
-    async def list_tag_pins(self, project: str) -> views.ListTagPinsResponse:
-        """Return what a project's tags mean."""
-        request = cluster_pb2.ListTagPinsRequest(project=project)
-        return await self.call(request, views.ListTagPinsResponse)
-
     async def list_nodes(self, *, is_advice: bool = False) -> views.ListNodesResponse:
         """Return all nodes."""
         request = cluster_pb2.ListNodesRequest()
@@ -137,15 +132,6 @@ class SchedulerCalls:
             project=project, services=services, with_history=with_history
         )
         return await self.list_all(request, views.ListTasksResponse, "tasks")
-
-    async def list_revisions(
-        self, project: str, service: str, *, with_image_check: bool
-    ) -> views.ListRevisionsResponse:
-        """Return a service's revisions, newest first."""
-        request = cluster_pb2.ListRevisionsRequest(
-            project=project, service=service, with_image_check=with_image_check
-        )
-        return await self.list_all(request, views.ListRevisionsResponse, "revisions")
 
     async def inspect_images(
         self, node: str, query: views.ImageQuery, *, project: str

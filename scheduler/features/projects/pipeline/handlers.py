@@ -12,6 +12,7 @@ from dray.api.v1 import cluster_pb2, deploy_pb2, types_pb2
 from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.deploy.trusted_ranges import find_docker_ranges
 from dray.errors import InvalidRequest
+from dray.images import is_digest, is_reference
 from dray.model import ProjectSpec
 from dray.names import check_project_name
 from dray.scheduler.access.core.permissions import Right, Rule
@@ -26,10 +27,12 @@ from dray.scheduler.features.projects.pipeline.pipeline import DeployCall, Deplo
 from dray.scheduler.features.projects.writes import ApplyDrafter
 from dray.scheduler.state.environment import HandlerResult
 from dray.utils.timeouts import cancel_and_wait
-from dray.views import ChangeKind, DeployNeed, DeployNotice, ImageProgress, Submission
+from dray.views import ChangeKind, DeployNeed, DeployNotice, ImageProgress, LocalBuild, Submission
 
 HEARTBEAT_INTERVAL_S: Final = 2.0  # a client gives up on a scheduler that is silent for 10 s
 _WAIT_S_MAX: Final = 7 * 86_400.0
+_BUILDS_MAX: Final = 10_000
+_PLATFORMS_CHARS_MAX: Final = 1_024
 _PROGRESS_BACKLOG_MAX: Final = 16  # beyond it a slow client misses progress, but nothing else
 
 
@@ -156,11 +159,26 @@ def _parse_submission(opened: Any, project: ProjectSpec) -> Submission:
         raise InvalidRequest("a timeout is from 0 to a week", context={"field": "submission"})
     if submission.images.pull not in ("", "always", "missing", "never"):
         raise InvalidRequest("pull must be always, missing, never or empty")
+    builds = submission.images.builds
+    if len(builds) > _BUILDS_MAX or not all(map(_is_valid_build, builds)):
+        raise InvalidRequest(
+            f"a project has at most {_BUILDS_MAX} builds, each with valid names",
+            context={"field": "submission.images"},
+        )
     if submission.run and all(spec.name != submission.run for spec in project.services):
         raise InvalidRequest(
             "the project lacks the service to run", context={"field": "submission"}
         )
     return submission
+
+
+def _is_valid_build(build: LocalBuild) -> bool:
+    platforms = (*build.platforms, *build.wanted_platforms)
+    return (
+        all(map(is_reference, (build.image, build.reference or build.image)))
+        and (not build.content or is_digest(build.content))
+        and len(",".join(platforms)) <= _PLATFORMS_CHARS_MAX
+    )
 
 
 async def _get_event(queue: asyncio.Queue[Any]) -> Any:

@@ -1,38 +1,52 @@
-"""Chooses the images of a release, and has the nodes fetch them before anything stops."""
+"""Chooses the images of a release, and has the nodes fetch and keep them before anything stops."""
 
 from __future__ import annotations
 
-import io
-from collections.abc import Callable, Mapping
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import cast, override
+from functools import partial
+from typing import Any, Final
 
 from dray.access.identity import parse_user_name
-from dray.api.v1 import cluster_pb2
-from dray.client import Client
-from dray.cluster.tag_pins import ProjectTags
-from dray.deploy.images.image_pins import pin_images
-from dray.deploy.images.node_tags import follow_docker_pulls
-from dray.deploy.images.prepull import prepull_images
-from dray.deploy.images.present_images import check_images_are_present
-from dray.deploy.images.previous_images import keep_images
-from dray.deploy.images.rebuilt_tags import Rebuild, find_rebuilds
-from dray.deploy.images.transfers import TransferDisplay
+from dray.api.v1 import cluster_pb2, types_pb2
+from dray.cluster.platforms import find_targets
 from dray.deploy.local_files import build_cluster_facts
-from dray.model import ProjectSpec
-from dray.names import id_bytes
+from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied
+from dray.images import is_reference
+from dray.model import NodeCondition, ProjectSpec
+from dray.scheduler.access.core.permissions import may_see
 from dray.scheduler.access.core.policy.enforcement import find_tenant
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.commands.core.image_table import get_reference
+from dray.scheduler.features.images.core.choice import ChoiceContext, ImageChoice, choose_images
+from dray.scheduler.features.images.core.findings import QUERIED_NODES_MAX
+from dray.scheduler.features.images.core.pulls import PendingPull, needs_pull, plan_pulls
+from dray.scheduler.features.images.lookups import Fetching, NodeImages, start_findings
 from dray.scheduler.features.projects.pipeline.calls import SchedulerCalls
 from dray.scheduler.features.projects.pipeline.core.notice_log import NoticeLog
-from dray.scheduler.features.projects.pipeline.core.recreation import force_replacement
 from dray.scheduler.features.projects.pipeline.core.scope import Scope
-from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.state.core.lookup import find_project, services_of
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import ImageProgress, SetTagPinsResponse, Submission
+from dray.utils.concurrency import gather_or_cancel
+from dray.views import ClientStep, DeployNeed, ImageProgress, Node, Submission, Task
+
+PULL_TIMEOUT_S: Final = 1_800.0  # after that, the rollout starts without waiting for the images
+HASTY_LOOKUP_TIMEOUT_S: Final = 2.0  # in a call that has no stream to keep its client waiting
+INLINE_SERVICES_MAX: Final = 50  # whose images are chosen on the event loop
+
+
+def open_node_images(calls: SchedulerCalls, project: str, logins: Iterable[Any]) -> NodeImages:
+    """Return the nodes' images for the caller of `calls`, who has sent these registry logins."""
+    header = types_pb2.RequestHeader()
+    header.CopyFrom(calls.header)
+    header.ClearField("caller")
+    auths = {login.registry: login.auth for login in logins}
+    return NodeImages(calls, replace(calls, header=header), project, auths)
 
 
 class ImageStep:
-    """The images of one plan: call `choose`, and unless it is a dry run `fetch` and `finish`."""
+    """The images of one plan: call `choose`, unless it is a dry run `fetch`, and then write."""
 
     def __init__(
         self,
@@ -44,114 +58,160 @@ class ImageStep:
     ) -> None:
         """Decide from `snapshot`, on which the write of `request` is conditional."""
         self._calls, self._snapshot, self._notices = calls, snapshot, notices
-        self._wanted, self._is_run = submission.images, bool(submission.run)
-        self._request, self._name = request, request.project.name
-        self._logins = {login.registry: login.auth for login in request.registry_credentials}
+        self._submission, self._is_dry_run = submission, request.write.dry_run
+        self._name, self._user = request.project.name, parse_user_name(request.header.caller)
+        self._images = open_node_images(calls, self._name, request.registry_credentials)
         self._stored = {name: old.spec for name, old in services_of(snapshot, self._name).items()}
-        self._rebuilds: list[Rebuild] = []
-        self._moved_tags: Mapping[str, str] = {}
+        self._nodes: Sequence[Node] = ()
+        self._is_hasty = False
+        self._choice: ImageChoice | None = None
 
-    async def choose(self, project: ProjectSpec, scope: Scope) -> ProjectSpec:
-        """Return the project with the images that its tags mean."""
-        calls, pull, stored = self._calls, self._wanted.pull, self._stored
-        deployed = ProjectSpec(self._name, tuple(stored.values()))
-        services = tuple(spec for spec in project.services if spec.name not in scope.kept)
-        self._rebuilds = await find_rebuilds(calls, services, deployed, self._find_own_node)
-        rebuilt = {item.service for item in self._rebuilds}
-        pins = self._snapshot.tag_pins.get(self._name, ())
-        chosen = await pin_images(
-            calls,
-            replace(project, services=services),
-            self._logins,
-            lambda notice: self._notices.add([notice]),
-            pull="missing" if pull == "never" else pull,
-            clock=calls.app.environment.clock,
-            recreated=scope.recreated | rebuilt,
-            stored=stored,
-            tag_pins=pins,
+    async def choose(
+        self, project: ProjectSpec, scope: Scope, read_unix_s: float | None
+    ) -> ProjectSpec | DeployNeed:
+        """Return the project with its images, or what the client has to build or send first.
+
+        Args:
+            read_unix_s: When the client read the files; the submission was sent `age_s` later.
+        """
+        self._check_promotion(self._submission.images.images_from)
+        sent_unix_s = read_unix_s and read_unix_s + (self._submission.age_s or 0.0)
+        choice = await self._decide(project, scope, sent_unix_s)
+        self._notices.add(choice.notices)
+        if choice.to_build:
+            return DeployNeed(ClientStep.BUILD, images=tuple(choice.to_build))
+        if choice.to_send:
+            return DeployNeed(ClientStep.SEND_IMAGES, images=tuple(choice.to_send))
+        return await self._accept(project, choice)
+
+    async def identify(self, project: ProjectSpec, scope: Scope) -> ProjectSpec:
+        """Return a project without files with its images, as far as a short call can tell."""
+        if not all(is_reference(get_reference(spec)) for spec in project.services):
+            return project  # the write refuses it
+        self._is_hasty = True
+        self._images = replace(self._images, timeout_s=HASTY_LOOKUP_TIMEOUT_S)
+        return await self._accept(project, await self._decide(project, scope, None))
+
+    async def _decide(
+        self, project: ProjectSpec, scope: Scope, sent_unix_s: float | None
+    ) -> ImageChoice:
+        wanted, source = self._submission.images, self._submission.source
+        now_unix_s = self._calls.app.environment.clock.unix_s()
+        tasks: Sequence[Task] = ()
+        try:
+            self._nodes = (await self._calls.list_nodes(is_advice=True)).nodes
+            is_pinned = all(spec.image_pin for spec in self._stored.values())
+            has_leader = any(node.condition is NodeCondition.READY for node in self._nodes)
+            if has_leader and self._stored and (wanted.builds or not is_pinned):
+                tasks = await self._fetch_tasks(with_history=True)
+        except DrayError:  # the images that the project has need no leader
+            self._nodes = ()
+        waited_s = now_unix_s - (sent_unix_s or now_unix_s)
+        builds = [
+            b if b.age_s is None else replace(b, age_s=b.age_s + waited_s) for b in wanted.builds
+        ]
+        targets = {}
+        if builds or wanted.images_from:
+            deployed = ProjectSpec(self._name, tuple(self._stored.values()))
+            current = (task for task in tasks if not task.is_replaced)
+            targets = find_targets(project, deployed, self._nodes, current)
+        context = ChoiceContext(
+            self._snapshot,
+            self._name,
+            [spec for spec in project.services if spec.name not in scope.kept],
+            replace(wanted, builds=tuple(builds)),
+            now_unix_s,
+            tasks,
+            targets,
+            find_tenant(self._snapshot, self._user),
+            source.commit.id if source and source.commit else "",
+            scope.recreated,
+            self._is_dry_run,
         )
-        tags = ProjectTags(pins, stored)
-        if pull != "always":
-            chosen, notices = await follow_docker_pulls(
-                calls, self._find_own_node, chosen, tags, self._logins, is_new=self._notices.is_new
+        findings = start_findings(self._nodes, self._list_preferred_nodes())
+        is_large = len(project.services) > INLINE_SERVICES_MAX
+        rule = partial(choose_images, context, findings)
+        choice = await self._images.decide(rule, findings, is_large=is_large)
+        if findings.in_registries and not (findings.platforms or self._is_hasty):
+            # Rather than leave an image unpinned for want of a leader.
+            await self._calls.list_nodes()
+        return choice
+
+    async def _accept(self, project: ProjectSpec, choice: ImageChoice) -> ProjectSpec:
+        self._choice = choice
+        for name, holders in choice.names.items() if not self._is_dry_run else ():
+            await self._images.keep(name, holders)
+        services = tuple(choice.services.get(spec.name, spec) for spec in project.services)
+        return replace(project, services=services)
+
+    def add_to(self, context: WriteContext) -> WriteContext:
+        """Return the context of a write that stores the choice."""
+        if self._choice is None:
+            return context
+        contents = tuple(self._choice.earlier_contents.items())
+        return replace(context, tag_pins=self._choice.pins, earlier_contents=contents)
+
+    async def fetch(self, show: Callable[[ImageProgress], None]) -> None:
+        """Pull the new images. The safety of running tasks rests on the stop gate, not on this.
+
+        Raises:
+            FailedPrecondition: No node could get an image.
+        """
+        assert self._choice is not None
+        services = [
+            spec
+            for name, spec in self._choice.services.items()
+            if name not in self._choice.unfetched and needs_pull(self._stored.get(name), spec)
+        ]
+        if not services:
+            return
+        tasks = await self._fetch_tasks(with_history=False) if self._stored else ()
+        fetching = Fetching(self._images, show, self._notices.warn)
+
+        async def fetch(pull: PendingPull) -> None:
+            error = await fetching.fetch(
+                pull, is_optional=self._stored.keys().isdisjoint(pull.services)
             )
-            self._notices.add(notices)
-        if pull == "never":
-            built = set(self._wanted.built_services)
-            unbuilt = (spec for spec in chosen.services if spec.name not in built)
-            await check_images_are_present(calls, self._name, unbuilt, stored)
-        self._moved_tags = tags.find_moved_tags(chosen.services) if pins else {}
-        if not (scope.recreates_all or self._is_run):
-            chosen = force_replacement(chosen, deployed, rebuilt)
-        by_name = {spec.name: spec for spec in chosen.services}
-        return replace(project, services=tuple(by_name.get(s.name, s) for s in project.services))
+            if isinstance(error, FailedPrecondition):
+                error.message += "; nothing was changed"
+                raise error
 
-    async def fetch(self, project: ProjectSpec, show: Callable[[ImageProgress], None]) -> None:
-        """Pull the new images, and keep those that a rebuild replaces."""
-        display, warn = _ReportedTransfers(show, self._notices), self._notices.warn
-        timeout_s = self._wanted.pull_timeout_s
-        await prepull_images(
-            self._calls,
-            None,
-            project,
-            self._logins,
-            timeout_s,
-            stored=self._stored,
-            display=display,
-        )
-        if self._rebuilds and not self._is_run:
-            kept = await keep_images(
-                cast("Client", self._calls),
-                self._name,
-                self._rebuilds,
-                lambda text: warn(text.removeprefix("warning: ")),
-                names_new=True,
+        timeout_s = self._submission.images.pull_timeout_s or PULL_TIMEOUT_S
+        try:
+            async with asyncio.timeout(timeout_s):
+                await gather_or_cancel(map(fetch, plan_pulls(services, self._nodes, tasks)))
+        except TimeoutError:
+            self._notices.warn(
+                f"new images are still being pulled after {timeout_s:g} s; continuing"
             )
-            for image in kept:
-                self._request.write.running_images.add(**image._asdict())
 
-    async def finish(self) -> None:
-        """Store the new meanings that no revision records, as for a run or an unchanged service."""
-        if self._moved_tags:
-            request = cluster_pb2.SetTagPinsRequest(project=self._name)
-            request.write.request_id = id_bytes(self._calls.app.environment.ids.new())
-            for tag, digest in sorted(self._moved_tags.items()):
-                request.digests.add(key=tag, value=digest)
-            await self._calls.call(request, SetTagPinsResponse)
+    async def _fetch_tasks(self, *, with_history: bool) -> Sequence[Task]:
+        try:
+            return (await self._calls.list_tasks(self._name, with_history=with_history)).tasks
+        except NotFound:  # it was removed meanwhile, so the write will be planned again
+            return ()
 
-    async def _find_own_node(self) -> str:
-        """Return the node on which the client runs; a tenant's computer counts as none."""
-        host, user = self._wanted.host, parse_user_name(self._request.header.caller)
-        if host is None or find_tenant(self._snapshot, user) is not None:
-            return ""
-        nodes = (await self._calls.list_nodes(is_advice=True)).nodes
-        facts = build_cluster_facts(
-            nodes, None, host.boot_id, host.addresses, is_direct=host.is_direct
-        )
-        return next(iter(facts.local_node_identifiers), "")
+    def _check_promotion(self, source: str) -> None:
+        """Refuse the images of a project that the caller may not read."""
+        if not source:
+            return
+        user = self._snapshot.users.get(self._user)
+        if user is not None and not may_see(user, source):
+            raise PermissionDenied(f"{user.name} may not read project {source[:100]}")
+        find_project(self._snapshot, source)
 
-
-class _ReportedTransfers(TransferDisplay):
-    """Passes the progress of pulls on as events."""
-
-    def __init__(self, show: Callable[[ImageProgress], None], notices: NoticeLog) -> None:
-        super().__init__(io.StringIO())
-        self._show, self._notices = show, notices
-
-    @override
-    def print_line(self, text: str, *, is_progress: bool = False) -> None:
-        self._show(ImageProgress(summary=text))
-
-    @override
-    def warn(self, text: str) -> None:
-        self._notices.warn(text)
-
-    @override
-    def record_progress(
-        self, verb: str, image: str, node: str, done_bytes: int, total_bytes: int = 0
-    ) -> None:
-        self._show(ImageProgress(image, node, done_bytes, total_bytes))
-
-    @override
-    def mark_finished(self, image: str, node: str) -> None:
-        self._show(ImageProgress(image, node, is_finished=True))
+    def _list_preferred_nodes(self) -> list[str]:
+        """Return the client's own node and those with the project's tasks, if not all are asked."""
+        snapshot, host, names = self._snapshot, self._submission.images.host, list[str]()
+        if len(self._nodes) > QUERIED_NODES_MAX and host is not None:
+            facts = build_cluster_facts(
+                self._nodes, None, host.boot_id, host.addresses, is_direct=host.is_direct
+            )
+            names += facts.local_node_identifiers[:1]
+        projects = (self._name, self._submission.images.images_from)
+        for node_id, assignment in snapshot.assignments.items():
+            if node_id in snapshot.nodes and any(
+                t.slot.project in projects for t in assignment.tasks
+            ):
+                names.append(snapshot.nodes[node_id].name)
+        return names

@@ -152,6 +152,9 @@ async def apply(
     app: Application, call: DeployCall, project: ProjectSpec, submission: Submission
 ) -> HandlerResult:
     """Make a release of a project as it is given, with the flags of the call's request."""
+    for _ in range(_PLANS_MAX - 1):
+        with contextlib.suppress(_ProjectChangedError):  # the last attempt raises it
+            return await _Plan(app, call, project, submission).apply()
     return await _Plan(app, call, project, submission).apply()
 
 
@@ -221,11 +224,16 @@ class _Plan:
         self._request.CopyFrom(call.request)
         self._request.ClearField("project")
         self._request.project.name = project.name
+        self._images = ImageStep(self._calls, snapshot, submission, self._request, self._notices)
 
     async def apply(self) -> HandlerResult:
         """Write the project as it is; the advice follows, once the write has validated it."""
         project, advisor = self._project, self._advisor
-        result = await self._write(project, self._request, self._call.draft)
+        draft = self._call.draft
+        if project.services and draft is None:
+            project = await self._images.identify(project, self._scope)
+            draft = self._draft_if_unchanged
+        result = await self._write(project, self._request, draft)
         kept = {item.service for item in result.reply.services if item.kind is ChangeKind.KEPT}
         if project.services:
             advisor.add_file_notices()
@@ -262,18 +270,15 @@ class _Plan:
             await self._advisor.check_nodes(project)
             self._report_lifecycle(project)
             project = await self._choose_replacements(project)
-        images = ImageStep(self._calls, self._snapshot, submission, self._request, self._notices)
-        project = await images.choose(project, scope)
+        chosen = await self._images.choose(project, scope, read_unix_s)
         self._notices.report()
+        if isinstance(chosen, DeployNeed):
+            return chosen
         if not self._is_dry_run:
-            await images.fetch(project, self._call.show_progress)
+            await self._images.fetch(self._call.show_progress)
         if submission.run:
-            outcome: Deployed | DeployNeed = await self._write_dependencies(project)
-        else:
-            outcome = await self._write_release(project, source, read_unix_s)
-        if isinstance(outcome, Deployed) and not self._is_dry_run:
-            await images.finish()
-        return outcome
+            return await self._write_dependencies(chosen)
+        return await self._write_release(chosen, source, read_unix_s)
 
     def _is_newest(self, read: ReadRelease) -> bool:
         # A leader of 904913595 has told the client no release.
@@ -308,8 +313,7 @@ class _Plan:
             )
         ):
             return need
-        steps = (step for step in (ClientStep.BUILD, ClientStep.UPLOAD) if step in submission.steps)
-        return next(map(DeployNeed, steps), None)
+        return DeployNeed(ClientStep.UPLOAD) if ClientStep.UPLOAD in submission.steps else None
 
     def _report_lifecycle(self, project: ProjectSpec) -> None:
         self._notices.add(list_lifecycle_notices(self._deployed, project, self._submission.files))
@@ -481,7 +485,7 @@ class _Plan:
         name = wanted.spec.name
         if _read_basis(snapshot, name) != _read_basis(self._snapshot, name):
             raise _ProjectChangedError(f"project {name} was changed during the deployment")
-        draft = (self._call.draft or apply_project)(snapshot, wanted, context)
+        draft = (self._call.draft or apply_project)(snapshot, wanted, self._images.add_to(context))
         key = tag_pins_key(name)  # a pull writes no other key of the project
         revision = snapshot.mod_revisions.get(key, StoreRevision(0))
         compares = (*draft.compares, Compare(key, CompareField.MOD_REVISION, revision))

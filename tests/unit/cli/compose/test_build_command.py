@@ -12,10 +12,10 @@ from dray.cli.base.context import Context
 from dray.compose import Build, Loaded
 from dray.compose.schema.support import KEY_SUPPORT_TABLE
 from dray.compose.schema.value_types import SupportStatus
-from dray.deploy.images.build_command import make_build_command, select_builds
+from dray.deploy.images.build_command import make_build_command
 from dray.deploy.images.build_graph import order_builds_by_dependency
-from dray.deploy.images.building import build_images
 from dray.deploy.images.docker_client import inspect_local_images
+from dray.deploy.images.local_builds import LocalBuilds
 from dray.deploy.options import DeployOptions
 from dray.errors import FailedPrecondition
 from dray.model import ProjectSpec
@@ -122,17 +122,15 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return command
 
 
-def test_no_build_with_registry_images_works_without_a_docker_daemon(docker: Path) -> None:
-    """With --no-build the machine need not have one: the nodes pull."""
+def test_a_deployment_that_builds_nothing_works_without_a_docker_daemon(docker: Path) -> None:
+    """The project has the image, or the nodes pull it."""
     docker.write_text("#!/bin/sh\necho 'Cannot connect to the Docker daemon' >&2; exit 1\n")
     project = ProjectSpec("shop", (a_service("web", image="shop/web:1"),))
     config = {"services": {"web": {"image": "shop/web:1"}}}
     loaded = Loaded(project, config, (Build("web", "shop/web:1", {}),))
-    given = DeployOptions(no_build=True)
-    assert build_images(given, Context.__new__(Context), loaded, {}, None, targets={}) == (
-        loaded,
-        {},
-    )
+    builds = LocalBuilds(loaded.builds, DeployOptions(), {}, Context.__new__(Context))
+    (build,) = builds.describe(loaded)
+    assert (build.reference, build.may_pull) == ("", True)
 
 
 def test_inspecting_local_images_times_out_when_docker_hangs(
@@ -162,13 +160,3 @@ def test_base_images_are_built_first() -> None:
         "web",
     ]
     assert len(order_builds_by_dependency(builds, {"web", "other", "zbase"})) == 3
-
-
-def test_only_missing_always_built_or_forced_images_are_built() -> None:
-    """What is missing, what asks for it each time, and all with --build."""
-    builds = [Build(name, f"shop-{name}", {}) for name in ("a", "b", "c")]
-    services: dict[str, Any] = {"a": {}, "b": {}, "c": {"pull_policy": "build"}}
-    present = frozenset({"shop-a", "shop-c"})
-    chosen = select_builds(builds, services, present, is_forced=False)
-    assert [each.service for each in chosen] == ["b", "c"]
-    assert len(select_builds(builds, services, present, is_forced=True)) == 3

@@ -10,18 +10,16 @@ from typing import Any
 import pytest
 
 import dray.deploy.images.image_transfer
-from dray.compose import Build
 from dray.deploy.images.docker_client import LocalImage, _parse_inspection
 from dray.deploy.images.image_transfer import (
-    select_images_to_send,
+    get_content_reference,
     send_images,
-    with_content_references,
 )
 from dray.errors import Unavailable
 from dray.images import is_sent, sent_reference
-from dray.model import NodeCondition, ProjectSpec
+from dray.model import NodeCondition
 from dray.views import ImageIdentity, ListNodesResponse, LoadImageResponse, Node
-from tests.support.builders import a_node, a_service
+from tests.support.builders import a_node
 
 ID = "sha256:0123456789abcdef0123"
 
@@ -37,24 +35,12 @@ def test_a_content_based_name_keeps_or_shortens_the_tag() -> None:
     assert not any(map(is_sent, ("web", "web:dray", "web:dray-012", "dray-0123456789ab")))
 
 
-def test_only_images_without_a_registry_are_sent() -> None:
-    """What a registry has is named by its digest; what is not built here keeps its name."""
-    builds = tuple(Build("web", image, {}) for image in ("web:1", "example.com/web:1", "gone:1"))
-    digest = "sha256:fe"
-    images = {"web:1": LocalImage(ID), "example.com/web:1": LocalImage(ID, digest)}
-    assert select_images_to_send(builds, images) == {"web:1-dray-0123456789ab": LocalImage(ID)}
-    services = []
-    for image in ("web:1", "example.com/web:1", "busybox"):
-        service = a_service()
-        container = service.task.container
-        container = replace(container, image=replace(container.image, reference=image))
-        services.append(replace(service, task=replace(service.task, container=container)))
-    project = with_content_references(ProjectSpec("shop", services=tuple(services)), images)
-    assert [each.task.container.image.reference for each in project.services] == [
-        "web:1-dray-0123456789ab",
-        "example.com/web:1@sha256:fe",
-        "busybox",
-    ]
+def test_an_image_with_a_registry_is_named_by_its_digest_there() -> None:
+    """Until it is pushed, it has no name by content."""
+    pushed, name = LocalImage(ID, "sha256:fe"), "example.com/web:1"
+    assert get_content_reference("web:1", pushed) == "web:1-dray-0123456789ab"
+    assert get_content_reference(name, pushed) == f"{name}@sha256:fe"
+    assert get_content_reference(name, LocalImage(ID)) == name
 
 
 @pytest.mark.parametrize(
@@ -104,10 +90,7 @@ def test_an_identical_rebuild_has_the_same_content_digest() -> None:
     assert _parse_inspection("web", _shown("sha256:aa", "overlay2")) == replace(
         first, registry_digest="sha256:fe", content_digest="", platforms=("linux/amd64",)
     )
-    builds = (Build("web", "web", {}),)
-    assert select_images_to_send(builds, {"web": first}) == {
-        sent_reference("web", first.content_digest): first
-    }
+    assert get_content_reference("web", first) == sent_reference("web", first.content_digest)
 
 
 class Election:

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from dray.deploy.images.pin_rules import keep_imported_image
 from dray.model import Mount, MountKind, PublishedPort
 from dray.scheduler.features.takeovers.core.plan import plan_takeover
 from dray.views import ComposeContainer, ComposeProcess, ComposeSetup
@@ -87,14 +86,6 @@ def test_a_service_is_pinned_to_the_image_of_its_running_container(keys, setup, 
     image = plan.project.services[0].pinned_image.reference
     assert image.startswith(reference)
     assert plan.image_tags == ({} if "@" in image else {image: IMAGE_ID})
-
-
-def test_a_later_deployment_keeps_an_imported_image_until_the_tag_changes():
-    """So an unchanged file replaces no container."""
-    (stored,) = plan_web("", a_container()).project.services
-    for image, is_kept in (("app", True), ("app:2", False), ("app, pull_policy: always", False)):
-        (service,) = load_project(f"services: {{web: {{image: {image}}}}}").services
-        assert keep_imported_image(service, stored).keeps_tasks_of(stored) is is_kept
 
 
 def test_slots_inherit_anonymous_volumes_and_chosen_ports():

@@ -6,7 +6,7 @@ The scheduler enforces the result, which is stored as `Placement.platforms`.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -132,24 +132,15 @@ def choose_platforms(users: Collection[ServiceTargets]) -> frozenset[str]:
 
 
 def restrict_to_platforms(
-    project: ProjectSpec,
-    platforms_by_image: Mapping[str, Collection[str]],
-    targets: Mapping[str, ServiceTargets],
-) -> tuple[ProjectSpec, list[str]]:
-    """Return a project whose services run only where these images can, and warnings.
+    spec: ServiceSpec, platforms: Collection[str], targets: ServiceTargets
+) -> tuple[ServiceSpec, str]:
+    """Return a service that runs only where an image of these platforms can, and any warning.
 
     Raises:
-        FailedPrecondition: No node of a service can run its image.
+        FailedPrecondition: No node of the service can run its image.
     """
-    services, warnings = [], []
-    for spec in project.services:
-        platforms = platforms_by_image.get(spec.task.container.image.reference)
-        allowed, warning = spec.placement.platforms, ""
-        if platforms:
-            allowed, warning = _restrict(spec, platforms, targets.get(spec.name, ServiceTargets()))
-        services.append(replace(spec, placement=replace(spec.placement, platforms=allowed)))
-        warnings += [warning] if warning else []
-    return replace(project, services=tuple(services)), warnings
+    allowed, warning = _restrict(spec, platforms, targets)
+    return replace(spec, placement=replace(spec.placement, platforms=allowed)), warning
 
 
 def _restrict(
