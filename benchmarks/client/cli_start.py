@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 from benchmarks.support.provenance import about
 from dray.daemon.log import LogLevel, configure_logging
 from dray.views import ExecOutput
-from tests.contract.client.test_command_costs import deployed_project
+from tests.contract.client.commands import deployed_project
 from tests.support.builders import node_id
 
 HELP_BUDGET_MS: Final = 50.0

@@ -13,6 +13,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
+from dray.images import DOCKER_HUB
 from tests.conventions import tree
 
 TEXT_BYTES_MAX: Final = 2_000_000
@@ -35,6 +36,8 @@ HOSTS: Final = [
 FOREIGN_PATH: Final = re.compile(r"(?<![\w.])/(?:work/|root/\.|home/[a-z][\w-]*/|Users/)")
 UNFINISHED: Final = re.compile(r"\b(?:" + "|".join(["TO" + "DO", "FIX" + "ME", "X" * 3]) + r")\b")
 LINE_EXEMPT: Final = "requirements.lock"
+# A node needs Docker Hub's address for users' images. It asks the engine's mirrors first.
+HUB_CLIENT: Final = (tree.TOP / "node/runtime/docker/registry.py", f"registry-1.{DOCKER_HUB}")
 VENDORED: Final = tree.TOP / "cli/web/static/xterm"
 
 
@@ -57,7 +60,7 @@ def test_no_file_names_a_package_registry() -> None:
         tree.shown(path, number, f"names the registry {host}")
         for path, number, line in lines()
         for host in HOSTS
-        if host in line
+        if host in line and (path, host) != HUB_CLIENT
     ]
     locked = (tree.TOP / LINE_EXEMPT).read_text()
     found += [f"{LINE_EXEMPT}:1: names {host}" for host in HOSTS if host in locked]

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
 import os
 import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
 
 from dray.cli.app import main
 from dray.cli.base.context import Context
@@ -14,7 +18,8 @@ from dray.cli.base.settings import CliSettings
 from dray.cli.parser.builder import build_parser, import_command
 from dray.errors import DrayError
 from dray.views import WaitOutcome, WaitResult
-from tests.contract.client.rig import Cluster
+from tests.contract.client.rig import Cluster, cluster, running, with_nodes
+from tests.support.builders import a_slot, a_task, node_id
 
 
 async def run_command(made: Cluster, *words: str, out=None) -> tuple[int, str, str]:
@@ -69,3 +74,23 @@ async def up(made, directory, service, *flags):
     assert await run(made, directory, "up", "-d", "-f", str(file), *flags) == ExitCode.CONVERGED
     async with made.client() as client:
         return (await client.get_project("shop")).spec
+
+
+@asynccontextmanager
+async def deployed_project(directory: Path, count: int) -> AsyncIterator[Cluster]:
+    """Yield a cluster that runs the Compose file which this writes, with some services."""
+    names = ["web", *(f"worker{number}" for number in range(1, count))]
+    services = {name: {"image": "web:1"} for name in names}
+    services["web"] |= {"ports": ["8080:80"], "volumes": ["data:/data"]}
+    text = json.dumps({"name": "shop", "services": services, "volumes": {"data": {}}})
+    await asyncio.to_thread((directory / "compose.yaml").write_text, text)
+    tasks = [a_task(number, a_slot(1, name)) for number, name in enumerate(sorted(names), start=1)]
+    async with cluster() as made:
+        await with_nodes(made, 1)
+        status, _, err = await run_command(made, "up", "-d")
+        assert status == 0, err
+        await made.assign({1: tasks})
+        made.report(*map(running, tasks))
+        made.lead()
+        made.first.relays.scripts = {node_id(1): []}
+        yield made

@@ -6,17 +6,13 @@ import asyncio
 import json
 import os
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from pathlib import Path
 
 import pytest
 
 from dray.client import channels
 from dray.views import ExecOutput
-from tests.contract.client.commands import run_command
-from tests.contract.client.rig import Cluster, cluster, running, with_nodes
-from tests.support.builders import a_slot, a_task, node_id
+from tests.contract.client.commands import deployed_project, run_command
+from tests.support.builders import node_id
 
 # Runs the program, and prints the modules that were imported after the interpreter's start.
 LIST_MODULES = """
@@ -57,26 +53,6 @@ def _empty_host(tmp_path, monkeypatch):
     """Work in a new directory, without a Docker Engine."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/docker.sock")
-
-
-@asynccontextmanager
-async def deployed_project(directory: Path, count: int) -> AsyncIterator[Cluster]:
-    """Yield a cluster that runs the Compose file which this writes, with some services."""
-    names = ["web", *(f"worker{number}" for number in range(1, count))]
-    services = {name: {"image": "web:1"} for name in names}
-    services["web"] |= {"ports": ["8080:80"], "volumes": ["data:/data"]}
-    text = json.dumps({"name": "shop", "services": services, "volumes": {"data": {}}})
-    await asyncio.to_thread((directory / "compose.yaml").write_text, text)
-    tasks = [a_task(number, a_slot(1, name)) for number, name in enumerate(sorted(names), start=1)]
-    async with cluster() as made:
-        await with_nodes(made, 1)
-        status, _, err = await run_command(made, "up", "-d")
-        assert status == 0, err
-        await made.assign({1: tasks})
-        made.report(*map(running, tasks))
-        made.lead()
-        made.first.relays.scripts = {node_id(1): []}
-        yield made
 
 
 @pytest.mark.slow
