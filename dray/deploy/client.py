@@ -10,6 +10,8 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, TextIO, TypeAlias
 
 from dray.client import Client, SyncClient
+lazy from dray.deploy.files import FileSelection
+lazy from dray.deploy.options import DeployOptions
 
 if TYPE_CHECKING:
     from dray.deploy.result import UpResult
@@ -76,8 +78,6 @@ class ComposeClient(Client):
             DrayError: A build failed, or the cluster refused or did not respond.
         """
         await asyncio.to_thread(importlib.import_module, "dray.deploy.up")  # too slow for the loop
-        from dray.deploy.files import FileSelection
-        from dray.deploy.options import DeployOptions
         from dray.deploy.up import deploy_project
 
         root = None if project_directory is None else os.fspath(project_directory)

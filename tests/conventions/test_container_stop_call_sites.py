@@ -16,6 +16,7 @@ ALLOWED = {
     "agent/core/task.py": {"Stop"},  # the stored decision of a task that is stopping
     "agent/tasks/lifecycle.py": {"stop"},  # takes a decision
     "agent/tasks/task_steps.py": {"remove"},  # containers that have ended, or never ran
+    "agent/tasks/images.py": {"remove"},  # one that was just created, and never ran
     "agent/tasks/replaced_containers.py": {"stop", "remove"},  # their tasks have left the node
     "features/volumes/backups/health_check.py": {
         "remove"

@@ -21,6 +21,15 @@ DEFAULTS: Mapping[str, object] = {
     "userland-proxy": False,
 }
 
+STORES: Final[dict[str, dict[str, Any]]] = {
+    "classic": {},
+    "containerd": {
+        "releases": ("trixie",),
+        "engines": ({"features": {"containerd-snapshotter": True}},),
+    },
+}
+"""The arguments of a lab for each of Docker's image stores."""
+
 
 def settings(own: Mapping[str, object]) -> dict[str, object]:
     """Return an engine's daemon.json: the defaults and its own settings.

@@ -102,7 +102,7 @@ class NodeImages:
             findings.on_nodes |= {(node, lookup): found.get(lookup) for lookup in lookups}
 
         while True:
-            with contextlib.suppress(LookupNeededError):
+            with contextlib.suppress(LookupNeededError):  # the questions are in `findings`
                 return await asyncio.to_thread(rule) if is_large else rule()
             questions, findings.node_questions = findings.node_questions, {}
             await gather_or_cancel(ask(*item) for item in questions.items())

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import grpc
 import pytest
 
+from dray.client import Write
+from dray.client.deploy import submit
 from dray.errors import PermissionDenied
+from dray.images import project_image_name
 from dray.names import id_bytes
 from dray.tls import client_channel
-from dray.views import DnsQuery, Role, User
+from dray.views import DnsQuery, ImageRequest, Role, Submission, User
 from tests.contract.client.raw_calls import RPCS, build_request, send_request
+from tests.contract.client.rig import project_of
 from tests.contract.client.tenants import IMAGES, PAIRS, call_all, two_tenants
-from tests.support.builders import task_id
+from tests.support.builders import a_service, task_id
 
 # Their responses have something of every project for an admin.
 LISTING_RPCS = {
@@ -58,6 +64,28 @@ async def test_naming_the_other_project_is_refused_like_one_that_does_not_exist(
             assert result.text.replace(other, "nope") == missing[method].text
         assert await made.writer.list("/") == before
         assert made.first.relays.opened == []
+
+
+async def test_a_tenant_gets_no_image_of_another_project_by_promotion_or_by_its_content():
+    """The content names an image in the tenant's own namespace."""
+    async with two_tenants() as (made, log_in), made.client(tls=log_in("shop-team")) as client:
+        for other in ("bank", "nope"):
+            submission = Submission(images=ImageRequest(images_from=other))
+            with pytest.raises(PermissionDenied, match=f"may not read project {other}"):
+                await submit(
+                    client,
+                    project_of(a_service()),
+                    submission,
+                    Write(),
+                    credentials={},
+                    on_event=print,
+                )
+        guessed = replace(a_service("guess", image="app"), image_content=f"sha256:{'a' * 64}")
+        await client.apply_project(project_of(guessed), is_partial=True)
+        record = (await client.get_service("shop", "guess")).service.record
+        assert record.local_image_names == (
+            project_image_name("shop", guessed.pinned_image.reference),
+        )
 
 
 async def test_the_id_of_another_projects_task_gives_no_access():

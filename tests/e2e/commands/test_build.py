@@ -8,7 +8,10 @@ from typing import Final
 
 import pytest
 
-from tests.e2e.cluster import Cluster
+from tests.e2e.cluster import Cluster, cluster_on
+from tests.lab.engine import STORES
+from tests.lab.etcd import EtcdCluster
+from tests.lab.fixtures import LabFactory
 from tests.lab.registry import Registry
 
 COMPOSE: Final = """
@@ -116,10 +119,22 @@ volumes: {log: {}}
 """
 
 
+@pytest.mark.timeout(600)  # the first run on a machine makes the roots
+@pytest.mark.parametrize("store", STORES)
 def test_a_rollback_returns_to_the_image_from_before_a_docker_build(
-    cluster: Cluster, tmp_path: Path
+    lab_factory: LabFactory, tmp_path: Path, store: str
 ) -> None:
     """A server's script builds the same tag for each release, and prunes the untagged images."""
+    lab = lab_factory(1, **STORES[store])
+    with (
+        EtcdCluster(1, tmp_path, hosts=lab.hosts) as etcd,
+        cluster_on(lab, etcd, lab.hosts, lab.hosts) as cluster,
+    ):
+        check_rollbacks(cluster, tmp_path)
+
+
+def check_rollbacks(cluster: Cluster, tmp_path: Path) -> None:
+    """Deploy several builds of one tag, and return to earlier ones."""
     host, file = cluster.lab.host(1), tmp_path / "compose.yaml"
     file.write_text(REBUILT)
 
@@ -135,7 +150,11 @@ def test_a_rollback_returns_to_the_image_from_before_a_docker_build(
         return cluster.dray("exec", "shop/web", "sh", "-c", "echo $WORD; cat /log/word").split()
 
     assert (deploy("one"), deploy("two"), read_words()) == (0, 0, ["two", "two"])
+    (container,) = host.containers("dray.project=shop", "dray.service=web")
+    assert container.attrs["Config"]["Image"] == "rebuilt:1"
     cluster.dray("revert", "-p", "shop")
+    assert read_words() == ["one", "one"]
+    cluster.dray("compose", "-f", str(file), "up", "-d", on=host)  # the tag still names "two"
     assert read_words() == ["one", "one"]
     assert (deploy("three", "exit 1"), read_words()) == (1, ["one", "three"])
     cluster.dray("revert", "shop/web", "2")

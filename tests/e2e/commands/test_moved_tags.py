@@ -4,22 +4,16 @@ from __future__ import annotations
 
 import io
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import pytest
 
 from tests.e2e.cluster import DRAY, cluster_on
+from tests.lab.engine import STORES
 from tests.lab.etcd import EtcdCluster
 from tests.lab.fixtures import LabFactory
 from tests.lab.registry import Registry
 
-STORES: Final[dict[str, dict[str, Any]]] = {
-    "classic": {},
-    "containerd": {
-        "releases": ("trixie",),
-        "engines": ({"features": {"containerd-snapshotter": True}},),
-    },
-}
 COMPOSE: Final = """
 name: shop
 x-service: &service

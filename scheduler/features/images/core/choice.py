@@ -141,11 +141,11 @@ def choose_images(context: ChoiceContext, findings: Findings) -> ImageChoice:
             shared.request_build(build)
         elif context.request.images_from:  # a profile or `dray run` starts it later
             task = TaskTemplate(ContainerSpec(ImageOptions(build.image)))
-            with contextlib.suppress(LookupNeededError):
+            with contextlib.suppress(LookupNeededError):  # raised below
                 _NameChoice(shared, tag, [ServiceSpec(build.service, task)]).promote_unselected()
     findings.raise_if_asked()
     for service in requested:
-        with contextlib.suppress(LookupNeededError):
+        with contextlib.suppress(LookupNeededError):  # raised below
             shared.finish(shared.choice.services.get(service.name, service))
     findings.raise_if_asked()
     shared.choice.pins = shared.table.pins
@@ -801,7 +801,7 @@ class _NameChoice:
 
     def promote_unselected(self) -> None:
         """Put the other project's image into the table, if it still has one."""
-        with contextlib.suppress(FailedPrecondition):
+        with contextlib.suppress(FailedPrecondition):  # a later run finds its own image
             if self._promote():
                 service = self._services[0]
                 self._keep_content(service, self._images[service.name].content)

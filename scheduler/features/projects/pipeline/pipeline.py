@@ -137,7 +137,7 @@ async def deploy(
                         await mirror.wait_changed(snapshot.revision)
         try:
             return await _Plan(app, call, project, submission).deploy(read_unix_s)
-        except _ProjectChangedError:
+        except _ProjectChangedError:  # the next plan reads that change
             continue
         except FailedPrecondition as refusal:
             if not (submission.wait_s and "migration" in refusal.context):
@@ -153,9 +153,10 @@ async def apply(
 ) -> HandlerResult:
     """Make a release of a project as it is given, with the flags of the call's request."""
     for _ in range(_PLANS_MAX - 1):
-        with contextlib.suppress(_ProjectChangedError):  # the last attempt raises it
+        with contextlib.suppress(_ProjectChangedError):  # the next plan reads that change
             return await _Plan(app, call, project, submission).apply()
-    return await _Plan(app, call, project, submission).apply()
+    # Docker's clients write many services of one project at once. These keep the known images.
+    return await _Plan(app, call, project, submission).apply(chooses_images=False)
 
 
 def read_release(snapshot: Snapshot, project: str) -> ReadRelease:
@@ -226,11 +227,11 @@ class _Plan:
         self._request.project.name = project.name
         self._images = ImageStep(self._calls, snapshot, submission, self._request, self._notices)
 
-    async def apply(self) -> HandlerResult:
+    async def apply(self, *, chooses_images: bool = True) -> HandlerResult:
         """Write the project as it is; the advice follows, once the write has validated it."""
         project, advisor = self._project, self._advisor
         draft = self._call.draft
-        if project.services and draft is None:
+        if chooses_images and project.services and draft is None:
             project = await self._images.identify(project, self._scope)
             draft = self._draft_if_unchanged
         result = await self._write(project, self._request, draft)
