@@ -36,7 +36,7 @@ class MissingSecret:
 
     Attributes:
         key: The secret's key in the project.
-        is_empty: Its file or variable exists.
+        is_empty: The secret's file or variable exists.
         path: The setting, as in "secrets.password.file".
         message: What is wrong with it.
         hint: What to do.
@@ -145,8 +145,8 @@ class ClientHost:
 
     Attributes:
         boot_id: The boot id of its kernel. Empty: unknown.
-        addresses: Its own IPv4 addresses.
-        is_direct: It reaches the cluster on a loopback address.
+        addresses: The computer's own IPv4 addresses.
+        is_direct: The client reaches the cluster on a loopback address.
     """
 
     boot_id: str = ""
@@ -210,7 +210,7 @@ class EarlierFile:
     Attributes:
         name: As the source names it.
         services: The services that it defines.
-        may_define_others: It may define others too: it has an `include`, or cannot be read.
+        may_define_others: The file may define others too: it has an `include`, or cannot be read.
     """
 
     name: str = ""
@@ -223,8 +223,9 @@ class EarlierFiles:
     """What a client has of the files of another source.
 
     Attributes:
-        source: That source. The files and the user's answer hold only while it is the deployed one.
-        files: Those of its Compose files that exist.
+        source: The other source. The files and the user's answer hold only while it is the deployed
+            one.
+        files: The source's Compose files that exist.
         is_confirmed: The user has agreed to replace what it has deployed.
     """
 

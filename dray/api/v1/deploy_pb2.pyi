@@ -310,7 +310,7 @@ class MissingSecret(_message.Message):
     key: _builtins.str
     """The secret's key in the project."""
     is_empty: _builtins.bool
-    """Its file or variable exists."""
+    """The secret's file or variable exists."""
     path: _builtins.str
     """The setting, as in "secrets.password.file"."""
     message: _builtins.str
@@ -545,10 +545,10 @@ class ClientHost(_message.Message):
     boot_id: _builtins.str
     """The boot id of its kernel. Empty: unknown."""
     is_direct: _builtins.bool
-    """It reaches the cluster on a loopback address."""
+    """The client reaches the cluster on a loopback address."""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its own IPv4 addresses."""
+        """The computer's own IPv4 addresses."""
 
     def __init__(
         self,
@@ -608,13 +608,13 @@ class EarlierFiles(_message.Message):
     """The user has agreed to replace what it has deployed."""
     @_builtins.property
     def source(self) -> _spec_pb2.ProjectSource:
-        """That source. The files and the user's answer hold only while it is the deployed one.
+        """The other source. The files and the user's answer hold only while it is the deployed one.
         python: default=empty
         """
 
     @_builtins.property
     def files(self) -> _containers.RepeatedCompositeFieldContainer[Global___EarlierFile]:
-        """Those of its Compose files that exist."""
+        """The source's Compose files that exist."""
 
     def __init__(
         self,
@@ -643,7 +643,7 @@ class EarlierFile(_message.Message):
     name: _builtins.str
     """As the source names it."""
     may_define_others: _builtins.bool
-    """It may define others too: it has an `include`, or cannot be read."""
+    """The file may define others too: it has an `include`, or cannot be read."""
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The services that it defines."""

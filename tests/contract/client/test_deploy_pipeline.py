@@ -21,7 +21,6 @@ from dray.scheduler.store.interface import Delete
 from dray.views import ChangeKind, ClientStep, DeployNeed, EarlierFiles, FileFacts, Submission
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, project_of, with_nodes
-from tests.contract.client.test_pull import SERVICES, TWO, deployed_shop
 from tests.lab.wait import until
 from tests.support.builders import a_service
 
@@ -58,20 +57,6 @@ async def write_file(directory, **services):
     """Write the Compose file."""
     text = json.dumps({"name": "shop", "services": services})
     await asyncio.to_thread((directory / "compose.yaml").write_text, text)
-
-
-@pytest.mark.parametrize("commands", [["pull", "up -d"], ["pull"]])
-async def test_a_slow_deployment_does_not_undo_a_pull(commands, tmp_path, monkeypatch):
-    """It has chosen the old image already, and plans again."""
-    async with deployed_shop(tmp_path) as shop:
-
-        async def run_pipeline():
-            for command in commands:
-                await shop.run(*command.split())
-
-        await shop.write({**SERVICES, "tool": SERVICES["web"]})
-        interrupt_next(monkeypatch, ProjectWriteHandlers, "apply_spec", run_pipeline)
-        assert await shop.up() == [TWO] * 3
 
 
 async def test_a_deployment_names_the_change_that_it_overwrites(tmp_path, monkeypatch):

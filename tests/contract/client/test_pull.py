@@ -15,6 +15,7 @@ from dray.images import full_name
 from dray.model import ImagePin
 from dray.names import RequestId
 from dray.scheduler.commands.core import tag_pins
+from dray.scheduler.features.projects.writes import ProjectWriteHandlers
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import project_key, rollout_key
 from dray.scheduler.store.core.records import RolloutVerdict
@@ -322,3 +323,20 @@ async def test_a_dry_run_tells_a_waiting_pull_from_a_rolled_back_one(tmp_path):
         verdict = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, 1, 2)
         await shop.made.write(Put(rollout_key(a_key("web")), encode(verdict)))
         assert await read_row() == f"{moved}: the update to it was rolled back"
+
+
+@pytest.mark.parametrize("commands", [["pull", "up -d"], ["pull"]])
+async def test_a_slow_deployment_does_not_undo_a_pull(commands, tmp_path, monkeypatch):
+    """It has chosen the old image already, and plans again."""
+    write = ProjectWriteHandlers.apply_spec
+
+    async def write_later(*arguments, **options):
+        monkeypatch.setattr(ProjectWriteHandlers, "apply_spec", write)
+        for command in commands:
+            await shop.run(*command.split())
+        return await write(*arguments, **options)
+
+    async with deployed_shop(tmp_path) as shop:
+        await shop.write({**SERVICES, "tool": SERVICES["web"]})
+        monkeypatch.setattr(ProjectWriteHandlers, "apply_spec", write_later)
+        assert await shop.up() == [TWO] * 3
