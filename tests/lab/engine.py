@@ -4,6 +4,7 @@ import http.client
 import socket
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any, Final
 
 PING_TIMEOUT_S = 2.0
 PROGRAMS = (

@@ -249,7 +249,8 @@ class Fetching:
             except DrayError as error:
                 return error
             finally:
-                self._show(ImageProgress(name, node, is_finished=True))
+                if node in pulling:
+                    self._show(ImageProgress(name, node, is_finished=True))
                 note_response(node)
             return None
 
