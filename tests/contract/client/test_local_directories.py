@@ -13,6 +13,7 @@ from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import LocalDirectory, VolumeSpec
 from dray.node.volumes.local.merge import VolumeDirectory
 from dray.scheduler.features.directories import feature
+from dray.scheduler.features.projects.pipeline.images import ImageStep
 from dray.scheduler.nodes.directories import copy_version
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import DataEntry, DataInventory, DataWriter, DirectoryClaim, ProjectFile
@@ -77,6 +78,21 @@ async def test_overwrite_replaces_only_the_named_file(tmp_path):
         assert status == 0, messages
         assert all(text in messages for text in ("replaced ./conf/a", "left ./conf/b", "14 days"))
         assert await rig.read() == {"a": "new", "b": "container"}
+
+
+async def test_overwrite_changes_no_file_if_an_image_cannot_be_pulled(tmp_path, monkeypatch):
+    """The refusal says that nothing was changed."""
+
+    async def refuse(*_):
+        raise FailedPrecondition("cannot pull")
+
+    async with two_nodes(tmp_path) as (rig, client):
+        assert (await rig.up())[0] == 0
+        await rig.start(client, 2)
+        await rig.write({"laptop/conf/a": "new", "volume/a": "container"})
+        monkeypatch.setattr(ImageStep, "fetch", refuse)
+        assert (await rig.up(f"--overwrite={tmp_path}/laptop/conf/a"))[0] == 1
+        assert (await rig.read())["a"] == "container"
 
 
 async def test_the_same_read_only_files_of_another_user_replace_no_task(tmp_path):

@@ -125,7 +125,7 @@ async def deploy(
     # A retry must get the first result, even if a registry is down by now. A run needs its plan.
     may_repeat = not (call.request.write.dry_run or submission.run)
     if may_repeat and (earlier := await app.writer.find_result(call.intent)):
-        return _Plan(app, call, project, submission).conclude(earlier, project)
+        return _Plan(app, call, project, submission).repeat(earlier)
     if submission.read is not None:  # the client may have read through another scheduler
         await app.writer.wait_for_mirror(StoreRevision(submission.read.revision))
     for _ in range(_PLANS_MAX):
@@ -265,7 +265,7 @@ class _Plan:
             source = guards.check_source(self._snapshot, project, submission, scope, self._notices)
         if isinstance(source, DeployNeed):
             return source
-        if need := await self._find_need(project):
+        if need := await self._check_compose_leftovers(project):
             return need
         if not submission.run:
             await self._advisor.check_nodes(project)
@@ -277,9 +277,17 @@ class _Plan:
             return chosen
         if not self._is_dry_run:
             await self._images.fetch(self._call.show_progress)
+        if ClientStep.UPLOAD in submission.steps:  # last, since `--overwrite` changes volumes
+            return DeployNeed(ClientStep.UPLOAD)
         if submission.run:
             return await self._write_dependencies(chosen)
         return await self._write_release(chosen, source, read_unix_s)
+
+    def repeat(self, result: HandlerResult) -> Deployed:
+        """Return the outcome of a call that was carried out before, with its files' warnings."""
+        self._advisor.add_file_notices()
+        self._notices.report()
+        return self._conclude(result, self._project)
 
     def _is_newest(self, read: ReadRelease) -> bool:
         # A leader of 904913595 has told the client no release.
@@ -303,18 +311,14 @@ class _Plan:
         await self._advisor.check_services(project)
         return project
 
-    async def _find_need(self, project: ProjectSpec) -> DeployNeed | None:
-        """Return the next work of the client, once nothing speaks against the deployment."""
+    async def _check_compose_leftovers(self, project: ProjectSpec) -> DeployNeed | None:
+        """Look for the containers and volumes that `docker compose` has of a new project."""
         submission = self._submission
         if self._deployed is None and not submission.run:
             await self._advisor.check_compose_containers(project.name)
-        if not self._is_dry_run and (
-            need := await guards.check_compose_volumes(
-                self._calls, self._snapshot, project, submission
-            )
-        ):
-            return need
-        return DeployNeed(ClientStep.UPLOAD) if ClientStep.UPLOAD in submission.steps else None
+        if self._is_dry_run:
+            return None
+        return await guards.check_compose_volumes(self._calls, self._snapshot, project, submission)
 
     def _report_lifecycle(self, project: ProjectSpec) -> None:
         self._notices.add(list_lifecycle_notices(self._deployed, project, self._submission.files))
@@ -377,7 +381,7 @@ class _Plan:
         notices.add(certain := advisor.omit_backed_up_by_default(project.name, risks))
         notices.report()
         result = await self._write(project, request, self._draft_if_unchanged)
-        deployed = self.conclude(result, project)
+        deployed = self._conclude(result, project)
         changes, name = result.reply.services, project.name
         warnings = recreation.list_stale_file_warnings(name, scope.others, changes)
         if read_unix_s is not None and not self._is_dry_run:
@@ -411,7 +415,7 @@ class _Plan:
             if is_scaled and not (old.is_stopped or old.dray.autoscale):
                 self._notices.warn(f"note: {old.name} keeps its number of replicas as deployed")
         self._report_lifecycle(plan.project)
-        return self.conclude(result, plan.project, plan.service, warns_of_orphans=may_update)
+        return self._conclude(result, plan.project, plan.service, warns_of_orphans=may_update)
 
     async def _start_dependencies(self, needed: set[str]) -> None:
         """Start the stopped ones with the definitions that they were deployed with."""
@@ -445,7 +449,7 @@ class _Plan:
                     )
         return held
 
-    def conclude(
+    def _conclude(
         self,
         result: HandlerResult,
         applied: ProjectSpec,
