@@ -71,7 +71,8 @@ async def test_apply_compose_after_dray_up_changes_nothing_unless_pull_is_always
         write = Write(an_id(5))
         pulled = await client.apply_compose(files, write, pull="always")
         assert pulled.services[0].kind is ChangeKind.REPLACED
-        assert relays.opened[-1][1].inspect_images.images[0].auth == login
+        queries = [request.inspect_images for _, request in relays.opened if request.inspect_images]
+        assert [query for query in queries if query.in_registry][-1].images[0].auth == login
         relays.scripts.clear()
         retried = await client.apply_compose(files, write, pull="always")
         assert retried.is_repeated

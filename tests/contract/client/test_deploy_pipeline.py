@@ -167,7 +167,7 @@ async def test_only_orphans_are_reported_of_the_services_that_are_left_alone():
         written = await deploy(client, on_event=events.append, files=files)
     changes = [(change.service, change.kind) for change in written.response.services]
     assert changes == [("old", ChangeKind.KEPT), ("web", ChangeKind.CREATED)]
-    assert sum("does not have: old; they keep running" in event.message for event in events) == 1
+    assert sum("does not have: old; they keep running" in str(event) for event in events) == 1
 
 
 async def test_a_project_is_submitted_in_parts(monkeypatch):

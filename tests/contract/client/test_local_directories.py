@@ -140,7 +140,10 @@ async def test_apply_compose_syncs_a_directory_to_its_volume_and_refuses_conflic
 
     async with two_nodes(tmp_path) as (rig, client):
         response = await client.apply_compose(build("1"))
-        assert any("./conf/db looks like data" in text for text in response.header.warnings)
+        assert any(
+            "looks like data (--send-data sends it): ./conf/db" in text
+            for text in response.header.warnings
+        )
         await rig.start(client, 2)
         await client.apply_compose(build("2"))
         assert await rig.read() == {"a": "2"}
