@@ -162,6 +162,7 @@ class Channels:
         attempt_s, duration_s = self._limits.attempt_s, self._limits.call_s
         started_s = self._clock.monotonic_s()
         tried: set[int] = set()
+        outdated: set[int] = set()
 
         async def attempt(left_s: float) -> V:
             nonlocal last_error
@@ -176,6 +177,10 @@ class Channels:
                         raise last_error from error  # too little time for a full attempt
                 else:
                     last_error = error
+                if isinstance(error, Unimplemented):  # another one may be upgraded already
+                    outdated.add(self._current_index)
+                    error.retryable = len(outdated) < len(self._hosts)
+                    self.fail_over()
                 if self._are_all_unreachable(started_s, tried):
                     error.retryable = False
                 is_outcome_unknown = is_write and error.code is ErrorCode.DATA_LOSS

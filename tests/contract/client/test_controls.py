@@ -6,10 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from dray.client import Write
+from dray.addresses import HostPort
+from dray.client import Client, Write
 from dray.errors import FailedPrecondition, NotFound
 from dray.model import AttemptState, RestartAction, ServiceExtensions
 from dray.names import RequestId
+from dray.tls import server
 from dray.views import ServiceAction, ServiceSelection
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.support.builders import a_service, a_task, an_id
@@ -70,3 +72,17 @@ async def test_a_program_must_accept_that_a_database_may_be_deleted(action):
         reply = await client.control_services("shop", action, accepts_data_loss=True)
     assert refused.value.context["data_loss"] == "unknown"
     assert reply.services[0].revision == 2
+
+
+async def test_a_scheduler_that_lacks_the_call_is_passed_over():
+    """During an upgrade, the context's first manager may be of the previous release."""
+    old = server(HostPort("127.0.0.1", 0), None)
+    await old.server.start()
+    try:
+        async with cluster() as made, made.client() as client:
+            await client.apply_project(TRIO)
+            async with Client([old.address, made.first.address], limits=made.limits) as mixed:
+                reply = await mixed.control_services("shop", ServiceAction.STOP, ["web"])
+    finally:
+        await old.server.stop(None)
+    assert [change.service for change in reply.services] == ["web"]
