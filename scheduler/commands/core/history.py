@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -150,6 +150,14 @@ class ReleaseHistory:
             if stored.pop(release.number, None) != release:
                 yield Put(release_key(self._project, release.number), encode(release))
         yield from (Delete(release_key(self._project, number)) for number in stored)
+
+
+def describe_kept_builds(release: ReleaseRecord, tags: Container[str]) -> tuple[str, ...]:
+    """Return a remark if images with these names were built from other commits than a release."""
+    own = release.source.commit.id if release.source and release.source.commit else ""
+    images = (image for image in release.images if image.tag in tags and not image.service)
+    others = sorted({image.commit[:7] for image in images if image.commit not in ("", own)})
+    return (f"images built from {join_truncated(others, _PATHS_SHOWN_MAX)}",) if others else ()
 
 
 def with_commit(source: ProjectSource | None, commit: GitCommit | None) -> ProjectSource | None:

@@ -37,6 +37,7 @@ from dray.scheduler.commands.core.history import (
     UNKNOWN_ORIGIN,
     ReleaseHistory,
     ReleaseOrigin,
+    describe_kept_builds,
     with_commit,
 )
 from dray.scheduler.commands.core.image_table import get_tag, read_image
@@ -433,6 +434,11 @@ class _ProjectWrite:
             by=call.user,
             project_created_unix_s=stored.created_unix_s if stored else call.now_unix_s,
         )
+        services = {**services_of(self._snapshot, self._project), **self._new_contents}
+        kept = describe_kept_builds(
+            release, {get_tag(one.spec) for one in services.values() if one}
+        )
+        release = dataclasses.replace(release, changes=(*release.changes, *kept))
         if ended := self._outcomes.judge_releases(self._project):
             ended[0] = dataclasses.replace(ended[0], snapshot_id=call.data_snapshot_id)
         revisions = list(filter(None, self._new_contents.values()))

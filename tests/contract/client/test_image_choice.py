@@ -407,13 +407,15 @@ async def test_a_build_that_no_node_has_is_sent_again_or_else_built_anew(world):
 @in_world
 async def test_a_kept_image_names_the_commit_that_it_came_from(world, monkeypatch):
     """The release has a newer one."""
-    await world.write(web=BUILT)
     await asyncio.to_thread((world.file.parent / ".git").mkdir)
     for digit in "ab":
+        await world.write(web={**BUILT, "environment": {"A": digit}})
         commit = GitCommit(digit * 40)
         monkeypatch.setattr("dray.deploy.deployment.read_commit", lambda *_, one=commit: one)
         await world.up()
     assert "keeping the deployed image of web, from commit aaaaaaa;" in world.err
+    newest, first = (await world.client.list_releases("shop")).releases
+    assert (newest.changes[-1], first.changes) == ("images built from aaaaaaa", ("web (added)",))
 
 
 @pytest.mark.parametrize(

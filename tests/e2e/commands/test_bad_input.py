@@ -83,17 +83,16 @@ REFUSED: Final = (
         ("lack free capacity for some tasks", NOTHING),
         f"name: shop\nservices: {{web: {{{BUSY}, mem_reservation: 900g}}}}\n",
     ),
+    Mistake(
+        "an image that does not exist",
+        ("up", "-f", "FILE"),
+        ExitCode.REFUSED,
+        ("cannot pull localhost:1/nothing:1", "nothing was changed"),
+        "name: shop\nservices: {web: {image: 'localhost:1/nothing:1'}}\n",
+    ),
 )
 """Nothing of these reaches the cluster's state."""
 STUCK: Final = (
-    Mistake(
-        "an image that does not exist",
-        ("up", "-f", "FILE", "--timeout", "3s"),
-        ExitCode.TIMED_OUT,
-        ("not done after 3 s", "dray explain stuck/web"),
-        "name: stuck\nservices: {web: {image: 'localhost:1/nothing:1'}}\n",
-        '(image |resolve reference ")localhost:1/nothing:1',  # the second: containerd's image store
-    ),
     Mistake(
         "impossible resources",
         ("up", "-f", "FILE", "--timeout", "3s"),
