@@ -124,7 +124,11 @@ class ReleaseHistory:
         if earlier:  # an apply that made no release may have named other files
             last, source = earlier[0], self._snapshot.projects[self._project].source
             commit = last.source.commit if last.source else None
-            earlier[0] = replace(last, source=with_commit(source, commit))
+            # The first run of a profile's service makes no release either.
+            named = {image.tag for image in last.images}
+            pins = self._snapshot.tag_pins.get(self._project, ())
+            images = (*last.images, *(image for image in pins if image.tag not in named))
+            earlier[0] = replace(last, source=with_commit(source, commit), images=images)
         if release.reverted_from:
             earlier = [
                 replace(one, is_reverted=True) if one.number > release.reverted_from else one

@@ -180,11 +180,17 @@ class ImageTable:
         self._pins.pop((tag, _ANY_SERVICE), None)
 
     def restore(
-        self, pins: Iterable[TagPin], services: Iterable[ServiceSpec], now_unix_s: float
+        self,
+        pins: Iterable[TagPin],
+        services: Iterable[ServiceSpec],
+        now_unix_s: float,
+        *,
+        changes_services: bool,
     ) -> None:
         """Give names the meanings that they had in a release, whose services these are.
 
-        What its services ran counts, if the release has recorded an image that still waited.
+        What its services ran counts, if the release has recorded an image that still waited. A
+        revert that makes no release leaves the builds and pulls that have followed the last one.
         """
         recorded = {image.tag: image for image in pins if image.service == _ANY_SERVICE}
         in_use = list(filter(None, map(read_image, services)))
@@ -193,10 +199,15 @@ class ImageTable:
             for one in in_use
             if is_same_image(one, recorded.get(one.tag))
         }
-        for tag, image in (recorded | {one.tag: one for one in in_use} | confirmed).items():
-            if not is_same_image(image, self.find_meaning(tag)):
-                self._drop_waiting_images(tag)
-                self.define(replace(image, chosen_unix_s=now_unix_s, nodes=()))
+        images = (recorded | {one.tag: one for one in in_use} | confirmed).values()
+        if changes_services or self.has_moved_idle_names(images):
+            for image in images:
+                self._return_to(image, now_unix_s)
+
+    def _return_to(self, image: TagPin, now_unix_s: float) -> None:
+        """Give a name an earlier meaning, and let no build or pull from before now replace it."""
+        self._drop_waiting_images(image.tag)
+        self.define(replace(image, chosen_unix_s=now_unix_s, nodes=()))
 
     def has_moved_idle_names(self, before: Iterable[TagPin]) -> bool:
         """Return whether a name that no deployed service has means another image than before."""
@@ -212,7 +223,7 @@ class ImageTable:
     ) -> None:
         """Take note of new revisions. An image that is not the expected one moves its name.
 
-        A revert concerns its service alone, and an image that the service has not used still waits.
+        After a revert, the other deployed services keep their images, and no other one waits.
         """
         expected = [self.find_next_image(service) for service in services]
         for service, image in zip(services, expected, strict=True):
@@ -233,8 +244,7 @@ class ImageTable:
         if image is None or is_same_image(image, read_image(old)):
             return
         if is_revert:
-            meaning = self.find_meaning(image.tag) or image
-            self.define(replace(meaning, chosen_unix_s=now_unix_s, nodes=()))
+            self._return_to(image, now_unix_s)
         elif service.dray.run is not None or expected is None or is_same_image(image, expected):
             self._keep_meaning(service, now_unix_s)  # a run may copy a job for which a pull waits
         elif image.reference:  # it names one image, whatever the other services run

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
+from dray.cluster.revisions import build_rollback_spec
 from dray.compose.changes.diff import CONTENT_PATH_PATTERN
 from dray.errors import AlreadyExists, DrayError, FailedPrecondition, InvalidRequest
 from dray.model import (
@@ -57,6 +57,10 @@ from dray.scheduler.commands.core.rules.project_merge import (
 )
 from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
 from dray.scheduler.commands.core.rules.replication import check_replication_conflicts
+from dray.scheduler.commands.core.rules.revert_targets import (
+    choose_revert_target,
+    list_earlier_steps,
+)
 from dray.scheduler.commands.core.rules.revision_files import (
     ABANDONED_ROLLOUT_STATES,
     check_files_are_kept,
@@ -86,7 +90,6 @@ from dray.scheduler.state.core.lookup import (
     find_service,
     services_of,
 )
-from dray.scheduler.state.core.outcomes import RevisionOutcomes
 from dray.scheduler.state.core.revision_files import list_mounted_files
 from dray.scheduler.store.core import legacy
 from dray.scheduler.store.core.records import ProjectRecord
@@ -101,6 +104,7 @@ from dray.views import (
     RevertServiceResponse,
     RolloutState,
     ScaleServicesResponse,
+    ServiceChange,
     SpecChange,
 )
 from dray.views.text import RESTART_PATH
@@ -882,7 +886,7 @@ def find_running_spec(
 def revert_service(
     snapshot: Snapshot, project: str, service: str, to_revision: int | None, call: WriteContext
 ) -> Draft:
-    """Give a service the content of an older revision; its number of replicas stays.
+    """Give a service and its `pre_start` steps an older content; its replica count stays.
 
     Args:
         to_revision: The revision; None: the last one that served and was not reverted.
@@ -894,7 +898,30 @@ def revert_service(
     record = find_writable_project(snapshot, project, dataclasses.replace(call, if_revision=None))
     newest = find_service(snapshot, project, service)
     check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
-    older = _choose_revert_target(snapshot, newest, to_revision, call)
+    older = choose_revert_target(snapshot, newest, to_revision, call)
+    edits = {}
+    for target in (*list_earlier_steps(snapshot, older), older):
+        record, prepared, edits[target.spec.name] = _revert_edit(snapshot, record, target)
+    kept = [old.spec for name, old in services_of(snapshot, project).items() if name != service]
+    request = ProjectSpec(project, (prepared,))
+    merged = with_merged_backups(
+        record.spec, record.spec.backups, request, kept, is_partial=True, is_revert=True
+    )
+
+    def reply(_: int, changes: tuple[ServiceChange, ...]) -> RevertServiceResponse:
+        change = next(change for change in changes if change.service == service)
+        return RevertServiceResponse(service=change, to_revision=older.revision)
+
+    record = dataclasses.replace(record, spec=merged)
+    return _draft_checked_write(snapshot, call, record, edits, reply)
+
+
+def _revert_edit(
+    snapshot: Snapshot, record: ProjectRecord, older: ServiceRecord
+) -> tuple[ProjectRecord, ServiceSpec, ServiceEdit]:
+    """Return the project with a revision's files, and the spec and the edit that restore it."""
+    service = older.spec.name
+    newest = find_service(snapshot, older.project, service)
     files = list_mounted_files(snapshot, older)
     declared, restored = declare_missing_files(snapshot, record.spec, files)
     record = dataclasses.replace(record, spec=declared, contents=(*record.contents, *restored))
@@ -916,18 +943,7 @@ def revert_service(
         edit = ServiceEdit(ChangeKind.REPLACED, prepared, (), older.revision)
     else:  # it must not report success if only a file that is gone differs
         check_files_are_kept(snapshot, older)
-    kept = [old.spec for name, old in services_of(snapshot, project).items() if name != service]
-    request = ProjectSpec(project, (prepared,))
-    merged = with_merged_backups(
-        record.spec, record.spec.backups, request, kept, is_partial=True, is_revert=True
-    )
-    return _draft_checked_write(
-        snapshot,
-        call,
-        dataclasses.replace(record, spec=merged),
-        {service: edit},
-        lambda _, changes: RevertServiceResponse(service=changes[0], to_revision=older.revision),
-    )
+    return record, prepared, edit
 
 
 def _prepare_older_spec(
@@ -942,33 +958,6 @@ def _prepare_older_spec(
     (prepared,) = assign_published_ports(snapshot, record.spec.name, [spec])
     _check_references(record.spec, prepared)
     return prepared
-
-
-def _choose_revert_target(
-    snapshot: Snapshot, newest: ServiceRecord, wanted: int | None, call: WriteContext
-) -> ServiceRecord:
-    """Return the revision to go back to.
-
-    Raises:
-        NotFound: The revision with that number is not kept.
-        FailedPrecondition: No number is given, and no earlier revision served.
-    """
-    if wanted is not None:
-        return find_revision(snapshot, newest, wanted)
-    name = f"{newest.project}/{newest.spec.name}"
-    kept = RevisionOutcomes(snapshot, call.observed_outcome).revision_history(newest)
-    if len(kept) < 2:
-        raise FailedPrecondition(
-            f"service {newest.spec.name} has only revision {newest.revision}",
-            hint="there is nothing to go back to",
-        )
-    target = choose_rollback_revision(kept)
-    if target is None:
-        raise FailedPrecondition(
-            f"no earlier revision of {name} that differs from the current one has served",
-            hint=f"see `dray history {name}`; `dray revert {name} REVISION` deploys one anyway",
-        )
-    return target
 
 
 def _check_references(project: ProjectSpec, service: ServiceSpec) -> None:

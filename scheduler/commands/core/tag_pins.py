@@ -64,7 +64,8 @@ def follow_service_changes(
         kept = (
             old for name, old in tags.deployed.items() if ServiceKey(project, name) not in changed
         )
-        tags.restore(restored, [record.spec for record in (*records, *kept)], call.now_unix_s)
+        specs = [record.spec for record in (*records, *kept)]
+        tags.restore(restored, specs, call.now_unix_s, changes_services=bool(changed))
     is_chosen = restored is not None or call.tag_pins is not None
     has_new_images = is_chosen and tags.has_moved_idle_names(snapshot.tag_pins.get(project, ()))
     writes = _build_writes(snapshot, project, tags)
