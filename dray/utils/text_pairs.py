@@ -5,32 +5,37 @@ from __future__ import annotations
 from typing import Final
 
 SHORT_CHARS_MAX: Final = 60  # a value of this length is shown whole
-DIFFERENCE_CHARS_MAX: Final = 256  # a longer difference loses its middle
 _CONTEXT_CHARS: Final = 20  # on each side of the difference
 
 
 def shorten_pair(before: str, after: str, *, focus: int = 0) -> tuple[str, str]:
     """Return two values without most of their common start and end.
 
+    A value that was added or removed is all difference, and stays whole.
+
     Args:
-        focus: The position to show if there is nothing to compare: they are equal, or one is empty.
+        focus: The position to show if they are equal.
     """
-    if max(len(before), len(after)) <= SHORT_CHARS_MAX:
+    if max(len(before), len(after)) <= SHORT_CHARS_MAX or not (before and after):
         return before, after
-    is_compared = bool(before and after) and before != after
-    common = _count_common(before, after) if is_compared else focus
+    common = focus if before == after else _count_common(before, after)
     suffix = _count_common(before[common:][::-1], after[common:][::-1])
     start = common - _CONTEXT_CHARS if common > SHORT_CHARS_MAX // 2 else 0
 
     def shorten(text: str) -> str:
-        end = len(text) - suffix + _CONTEXT_CHARS if is_compared else 0
-        end = max(end, start + SHORT_CHARS_MAX - 1 - bool(start))
+        end = max(len(text) - suffix + _CONTEXT_CHARS, start + SHORT_CHARS_MAX - 1 - bool(start))
         tail = text[end:] if len(text) <= end + 1 else "…"
-        shown = "…" * bool(start and text) + text[start:end] + tail
-        half = DIFFERENCE_CHARS_MAX // 2
-        return shown if len(shown) <= 2 * half else f"{shown[: half - 1]}…{shown[-half:]}"
+        return "…" * bool(start) + text[start:end] + tail
 
     return shorten(before), shorten(after)
+
+
+def omit_middle(text: str, chars_max: int) -> str:
+    """Return a text with at most so many of its characters, and the number of the others."""
+    if len(text) <= chars_max:
+        return text
+    half = chars_max // 2
+    return f"{text[:half]}…({len(text) - 2 * half} more characters)…{text[len(text) - half :]}"
 
 
 def _count_common(one: str, other: str) -> int:

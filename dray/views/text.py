@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import re
 from typing import TYPE_CHECKING, Final
+lazy import json
 
 lazy from dray.utils.text_pairs import shorten_pair
 
@@ -210,7 +211,11 @@ def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
     old, new = (change.before, change.after) if show_values else mask_change(change)
     if (old, new) in _WORD_BY_PRESENCE and change.path.startswith(_RESOURCE_SECTIONS):
         return f"{change.path}: {_WORD_BY_PRESENCE[old, new]}"
-    old, new = shorten_pair(" ".join(old.split()), " ".join(new.split()))
+    if old != new and old.split() == new.split():  # only quoting shows what differs
+        old, new = json.dumps(old), json.dumps(new)
+    else:
+        old, new = " ".join(old.split()), " ".join(new.split())
+    old, new = shorten_pair(old, new)
     before, after = f"{old} → " if old else "", new or "(not set)"
     path = _MOUNT_PATH.sub(r"volumes[\1]\2", change.path)
     return f"{path}: {before}{after}"

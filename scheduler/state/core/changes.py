@@ -17,6 +17,7 @@ from dray.compose.changes.diff import (
 )
 from dray.model import ContentRef, ProjectSpec, ServiceRecord
 from dray.scheduler.store.core.revisions import format_content_path
+from dray.utils.text_pairs import omit_middle
 from dray.views import ChangeKind, SpecChange
 from dray.views.text import RESTART_PATH
 
@@ -25,6 +26,9 @@ Effect: TypeAlias = tuple[ChangeKind, tuple[SpecChange, ...]]
 
 _CHANGES_PER_SERVICE_MAX: Final = 100  # differences reported per service
 _CHANGED_CONTENTS_MAX: Final = 20  # stored with a revision
+# Of all long values of a write, so that its response fits a message. Beyond it, each gets a share.
+_LONG_VALUES_CHARS_MAX: Final = 262_144
+_VALUE_CHARS_MIN: Final = 256  # the smallest share
 _CHANGE_KIND_BY_EFFECT: Final = {
     ServiceEffect.CREATED: ChangeKind.CREATED,
     ServiceEffect.REPLACED: ChangeKind.REPLACED,
@@ -34,13 +38,23 @@ _CHANGE_KIND_BY_EFFECT: Final = {
 
 def service_changes(before: ProjectSpec | None, after: ProjectSpec) -> dict[str, Effect]:
     """Return what happens to each service of `after` that is new or different, and why, by name."""
+    diffs = [d for d in diff_projects(before, after).services if d.effect in _CHANGE_KIND_BY_EFFECT]
+    lengths = [
+        len(value)
+        for diff in diffs
+        for change in diff.changes[:_CHANGES_PER_SERVICE_MAX]
+        for value in (change.before, change.after, *change.masked)
+        if len(value) > _VALUE_CHARS_MIN
+    ]
+    chars_max = _LONG_VALUES_CHARS_MAX
+    if sum(lengths) > chars_max:
+        chars_max = max(_VALUE_CHARS_MIN, chars_max // len(lengths))
     return {
         diff.service: (
             _CHANGE_KIND_BY_EFFECT[diff.effect],
-            _spec_changes(diff.changes, diff.effect),
+            _spec_changes(diff.changes, diff.effect, chars_max),
         )
-        for diff in diff_projects(before, after).services
-        if diff.effect in _CHANGE_KIND_BY_EFFECT
+        for diff in diffs
     }
 
 
@@ -91,15 +105,17 @@ def _describe_contents(paths: Iterable[str]) -> tuple[SpecChange, ...]:
     return _spec_changes(map(build_content_change, paths), ServiceEffect.REPLACED)
 
 
-def _spec_changes(changes: Iterable[Change], effect: ServiceEffect) -> tuple[SpecChange, ...]:
+def _spec_changes(
+    changes: Iterable[Change], effect: ServiceEffect, chars_max: int = _VALUE_CHARS_MIN
+) -> tuple[SpecChange, ...]:
     is_replaced = effect is ServiceEffect.REPLACED
     return tuple(
         SpecChange(
             _path_within_service(change.path),
-            change.before,
-            change.after,
+            omit_middle(change.before, chars_max),
+            omit_middle(change.after, chars_max),
             is_replaced,
-            *change.masked,
+            *(omit_middle(value, chars_max) for value in change.masked),
         )
         for change in islice(changes, _CHANGES_PER_SERVICE_MAX)
     )

@@ -18,12 +18,14 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.outcomes import RevisionOutcomes, is_proven, observed_outcome
 from dray.scheduler.state.core.symptoms import suggest_for_service
 from dray.utils.secret_text import PUBLIC_PATHS
+from dray.utils.text_pairs import omit_middle
 from dray.views import NextAction, Problem, RecentChange, RolloutState
 from dray.views.text import RESTART_PATH, format_difference
 
 RECENT_S: Final = 900.0  # before the problem began; an older revision counts if it never served
 DIFFERENCES_MAX: Final = 3
 ACTIONS_MAX: Final = 3
+_DIFFERENCE_CHARS_MAX: Final = 300  # it is part of a sentence in a chat
 _UNPROVEN: Final = frozenset({RevisionOutcome.FAILED, RevisionOutcome.NEVER_SERVED})
 _UNDONE: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
 
@@ -57,7 +59,7 @@ def _describe_change(before: ServiceRecord, history: list[ServiceRecord]) -> Rec
     changes = list_revision_changes(before, after, history)
     # Only the client knew which values came from an encrypted file; this goes to chats and CI logs.
     differences = tuple(
-        format_difference(item)
+        omit_middle(format_difference(item), _DIFFERENCE_CHARS_MAX)
         if item.path.startswith((*PUBLIC_PATHS, RESTART_PATH))
         else item.path
         for item in changes[:DIFFERENCES_MAX]

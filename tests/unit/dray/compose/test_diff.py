@@ -8,6 +8,7 @@ import pytest
 
 from dray.compose.changes.diff import Change, ProjectDiff, ServiceDiff, ServiceEffect, diff_projects
 from dray.model import ProjectSpec
+from dray.scheduler.state.core.changes import service_changes
 from tests.support.compose_configs import a_config, project_of
 
 Config = Mapping[str, object]
@@ -125,6 +126,16 @@ def test_a_long_changed_value_is_truncated_to_the_part_that_differs() -> None:
         "…ight nine ten; exec httpd -f",
         "…ight nine ten; exec sleep 1",
     )
+
+
+def test_only_values_that_would_overfill_a_response_lose_their_middle() -> None:
+    """They say how much is missing, and the short ones stay whole."""
+    environment = {f"LONG{number}": "x " * 20_000 for number in range(10)} | {"A": "y " * 1_000}
+    _, changes = service_changes(_project({}), _project({"environment": environment}))["web"]
+    short, *long = (change.after for change in changes if change.after)
+    assert short == environment["A"]
+    assert sum(map(len, long)) < 262_144
+    assert all("more characters)…" in value for value in long)
 
 
 def test_changed_secret_content_replaces_tasks_and_is_not_shown() -> None:
