@@ -1,365 +1,468 @@
-"""After any history of commands and failures, a task runs what `dray history` shows for it.
+"""The invariants of docs/concepts/releases.md hold after any history of commands and failures.
 
-The scheduler's API, its store and its planner are real. The nodes are a model that starts each
-container from the assignment that the leader would send.
+The library's `up`, the manager's pipeline, its choice of images, the store and the planner are
+real. Docker, the registry and the nodes are fakes. `release_model` says what must be the result.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import hashlib
 import json
 import random
+import time
 from dataclasses import dataclass, replace
 from types import SimpleNamespace
 
 import pytest
 
 from dray.cli.views.lists import HistoryView
-from dray.model import (
-    AttemptReport,
-    AttemptState,
-    ConfigSpec,
-    FileMount,
-    ImagePin,
-    LocalPath,
-    LocalPlace,
-    NodeCondition,
-    ProjectSpec,
-    SecretSpec,
-    UpdateOrder,
-    UpdatePolicy,
-)
-from dray.node.agent.core.container_request import list_file_requests
-from dray.scheduler.commands.core.image_table import ImageTable, get_tag
-from dray.scheduler.nodes.core.assignment_push import build_assignment_push
-from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
-from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
-from dray.scheduler.planning.round.plan import plan_round
-from dray.scheduler.planning.round.transactions import step_batches, verdict_batches
-from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.records import ContentRecord
-from dray.scheduler.store.core.revisions import build_store_key
-from dray.views import ChangeKind
-from tests.contract.client.rig import cluster, with_nodes
-from tests.support.builders import EPOCH, CountingIds, a_key, a_service, an_info, node_id
+from dray.deploy import deployment
+from dray.deploy.client import ComposeClient
+from dray.deploy.images import local_builds
+from dray.deploy.waiting import wait_for_result
+from dray.errors import FailedPrecondition
+from dray.scheduler.features.projects.pipeline.images import ImageStep
+from dray.scheduler.store.core.keys import release_key, service_key
+from dray.views import ReleaseState, WaitOutcome, WaitQuery, WriteKind
+from tests.contract.client.image_world import Engine, digest_of, open_world
+from tests.contract.client.rig import DEADLINE_S
+from tests.property.release_cluster import RunningCluster
+from tests.property.release_model import Model
+from tests.support.builders import a_key
 
 SERVICES = ("web", "worker")
-NODES = (1, 2, 3)
-# `key` is a private file, and `pw` a declared secret. Both services mount `shared`.
-MOUNTED = {"web": ("shared", "own", "key", "pw"), "worker": ("shared", "pw")}
+COMPUTERS = ("anna", "ben")
+PULLED, BUILT, ON_NODES = "example.com/app:latest", "app", "local"
+# The image names of the services. `web` builds BUILT; users build ON_NODES with a node's Docker.
+LAYOUTS = ((BUILT, BUILT), (PULLED, PULLED), (BUILT, PULLED), (ON_NODES, ON_NODES))
+# `key` is a private file. Both services mount `shared`, and the declared secret `pw`.
+MOUNTED = {"web": ("key", "own", "shared"), "worker": ("shared",)}
+REPLICAS = 2
 STEP_WEIGHTS = {
-    **dict.fromkeys(("up", "failing_up", "up_service", "revert"), 3),
-    **dict.fromkeys(("restart", "crash", "failover", "pull", "publish"), 2),
-    **dict.fromkeys(("set_secret", "down", "undo_edits", "stop_and_start"), 1),
+    **dict.fromkeys(("up", "new_image", "slow_up"), 5),
+    **dict.fromkeys(("failing_up", "revert_project", "revert_service", "overtaken_up"), 3),
+    **dict.fromkeys(("killed_up", "scale", "failover"), 2),
+    **dict.fromkeys(("restart", "crash", "set_secret", "down", "undo_edits", "stop_and_start"), 1),
 }
-STEPS = 20
-ROUNDS_MAX = 80
-ROUND_S = 10.0  # longer than an update watches a task
+OVERLAPPING_STEPS = (
+    "release_image",
+    "release_image",
+    "up",
+    "revert_project",
+    "revert_service",
+    "scale",
+)
+STEPS = 24
 
 
 @dataclass(frozen=True)
-class Release:
-    """What a container runs, apart from secrets."""
+class Up:
+    """A `dray up` of some services, from a computer whose checkout has these files."""
 
-    digest: str
-    files: tuple[tuple[str, bytes], ...]
+    names: tuple[str, ...]
+    computer: str
+    files: dict[str, bytes]
+    build: str = ""  # with `--build`, the image that this makes
 
 
-@dataclass
-class Container:
-    """A task's container, with what it has read at its start."""
-
-    service: str
-    revision: int
-    node: int
-    release: Release
-    password: bytes
-    attempt: int
-
-    @property
-    def is_broken(self):
-        """Whether it exits at once."""
-        return any(content.startswith(b"bad") for _, content in self.release.files)
+def write_files(directory, files):
+    """Write a checkout; only its owner may read `key`."""
+    for name, content in files.items():
+        (directory / name).write_bytes(content)
+        (directory / name).chmod(0o600 if name == "key" else 0o644)
 
 
 class Site:
-    """A cluster, a checkout and a registry, and what their user expects each service to run."""
+    """A cluster, a registry, and two users who share a repository but not their images."""
 
-    def __init__(self, made, client, rng):
-        self.made, self.client, self.rng = made, client, rng
-        self.ids, self.columns = CountingIds(), ClusterViewBuilder()
-        self.now_s, self.serial, self.down_node = made.clock.unix_s(), 0, None
-        self.containers, self.attempts = {}, {}
-        self.checkout = dict.fromkeys(("shared", "own", "key"), b"first")
-        self.password = b"first"
-        self.order = rng.choice(list(UpdateOrder))
-        self.published = self.make_digest()
-        self.next_digests = dict.fromkeys(SERVICES, self.published)  # for each one's next `up`
-        self.expected = {}  # the release of each service
-        self.served = {name: {} for name in SERVICES}  # the release of each good revision
+    def __init__(self, world, client, rng, layout, monkeypatch):
+        self.world, self.client, self.rng = world, client, rng
+        self.cluster, self.serial = RunningCluster(world), 0
+        self.tags = dict(zip(SERVICES, layout, strict=True))
+        self.model = Model(self.tags, "first")
+        self.engines = {name: Engine() for name in COMPUTERS}
+        self.checkout, self.password = dict.fromkeys(MOUNTED["web"], b"first"), b"first"
+        self.order = rng.choice(["start-first", "stop-first"])
+        self.stored = {}  # by number: each release as it was first seen
+        self.origins = {name: {} for name in SERVICES}  # the model's release of each revision
+        self.awaited = None  # the last deployment: its response, and its contents
+        self.gate = None  # holds the next deployment between its plan and its write
+        self.patch(monkeypatch)
+
+    def patch(self, monkeypatch):
+        """Let the clients' clocks follow the cluster's, and let a pull be slow."""
+        clock, fetch = self.world.made.clock, ImageStep.fetch
+        ahead = SimpleNamespace(monotonic=lambda: time.monotonic() + clock.ahead_s)
+        monkeypatch.setattr(deployment, "time", ahead)
+        monkeypatch.setattr(local_builds, "time", ahead)
+
+        async def fetch_slowly(step, show):
+            gate, self.gate = self.gate, None
+            await fetch(step, show)
+            if gate is not None:
+                gate.reached.set()
+                try:
+                    await gate.opened.wait()
+                finally:
+                    gate.left.set()
+
+        monkeypatch.setattr(ImageStep, "fetch", fetch_slowly)
 
     @property
     def snapshot(self):
         """The store."""
-        return self.made.first.mirror.snapshot
+        return self.world.made.first.mirror.snapshot
 
-    def make_content(self, prefix=b"good"):
-        """Return a content that no file has had."""
+    def make_word(self, prefix="good"):
+        """Return a content that no file and no image has had."""
         self.serial += 1
-        return b"%s %d" % (prefix, self.serial)
+        return f"{prefix} {self.serial}"
 
-    def make_digest(self):
-        """Return the digest of a new image."""
-        return f"sha256:{hashlib.sha256(self.make_content()).hexdigest()}"
-
-    # --- the leader and the nodes ---
-
-    async def settle(self):
-        """Plan, commit and let the nodes work until nothing has changed for some rounds."""
-        quiet = 0
-        for _ in range(ROUNDS_MAX):
-            reports = await self.run_nodes()
-            nodes = {node_id(number): self.observe_node(number) for number in NODES}
-            self.made.observed = ObservedState(nodes, reports)
-            self.made.lead()
-            snapshot, self.now_s = self.snapshot, self.now_s + ROUND_S
-            planned = plan_round(
-                snapshot,
-                self.made.observed,
-                self.columns,
-                epoch=EPOCH,
-                now_unix_s=self.now_s,
-                ids=self.ids,
-            )
-            batches = [
-                *verdict_batches(snapshot, planned.plan.verdicts),
-                *step_batches(snapshot, planned.steps, EPOCH),
-            ]
-            for batch in batches:
-                await self.made.write(*batch.operations)
-            quiet = 0 if batches else quiet + 1
-            if quiet == 3:
-                return
-        raise AssertionError("the cluster does not come to rest")
-
-    def observe_node(self, number):
-        """Return what the leader knows of a node."""
-        condition = NodeCondition.DOWN if number == self.down_node else NodeCondition.READY
-        return NodeObservation(condition, 0.0, an_info(number), has_reported_all_attempts=True)
-
-    async def run_nodes(self):
-        """Start and stop containers as the assignments say, and return the reports."""
-        reports, running = {}, {}
-        for number in set(NODES) - {self.down_node}:
-            push = build_assignment_push(self.snapshot, node_id(number))
-            for task in push.assignment.tasks if push else ():
-                attempt = self.attempts.get(task.task_id, 1)
-                report = AttemptReport(task.task_id, attempt, AttemptState.STOPPED)
-                if not task.stop:
-                    container = self.containers.get(task.task_id)
-                    running[task.task_id] = container = container or await self.start(push, task)
-                    report = replace(report, attempt=container.attempt, state=AttemptState.RUNNING)
-                    if container.is_broken:
-                        report = replace(report, state=AttemptState.FAILED, exit_code=1)
-                reports[task.task_id] = report
-        self.containers = running
-        return reports
-
-    async def start(self, push, task):
-        """Return a task's container, with the image and the files that its node is sent."""
-        (parts,), key = push.projects, (task.slot.service_key, task.service_revision)
-        entry = next(e for e in push.assignment.specs if (e.service, e.service_revision) == key)
-        files = {}
-        for request in list_file_requests(SimpleNamespace(spec_entry=entry, project_parts=parts)):
-            assert request.content in parts.contents, "the leader would refuse to send it"
-            item = (await self.made.writer.get(build_store_key("shop", request.content))).item
-            record = self.made.first.sealer.unseal(decode_as(item, ContentRecord))
-            files[request.mount.source] = record.content
-        password = files.pop("pw")
-        digest = entry.template.container.image.reference.partition("@")[2]
-        self.attempts[task.task_id] = attempt = self.attempts.get(task.task_id, 0) + 1
-        number = next(n for n in NODES if node_id(n) == push.assignment.node_id)
-        release = Release(digest, tuple(sorted(files.items())))
-        return Container(task.slot.service, key[1], number, release, password, attempt)
+    def list_containers(self, name):
+        """Return a service's containers."""
+        return [one for one in self.cluster.containers.values() if one.service == name]
 
     # --- what must hold ---
 
-    async def check(self):
-        """Compare each container with the user's expectation, and with `dray history`."""
+    async def step(self, step):
+        """Run a command, and check what it has stored."""
+        name = self.rng.choice(SERVICES)
+        print(step, name)  # shown if the test fails
+        self.world.tick()
+        await getattr(self, f"do_{step}")(name)
+        self.world.tick()
+        self.check_store()
+
+    def check_store(self):
+        """Check that releases are whole, never change, and have the model's numbers (1 and 2)."""
+        snapshot = self.snapshot
+        releases = {number: one for (_, number), one in snapshot.releases.items()}
+        assert sorted(releases) == [one.number for one in self.model.releases]
+        for number, release in releases.items():
+            keys = [(a_key(entry.service), entry.service_revision) for entry in release.services]
+            records = [snapshot.service_revision(*key) for key in keys]
+            content = release.parts, release.contents, [(r.spec, r.files) for r in records]
+            if number not in self.stored and number == max(releases):
+                for record in (record for record in records if record.release == number):
+                    written = snapshot.mod_revisions[service_key(a_key(record.spec.name))]
+                    assert written == snapshot.mod_revisions[release_key("shop", number)]
+            assert self.stored.setdefault(number, content) == content
         for name in SERVICES:
-            containers = [one for one in self.containers.values() if one.service == name]
-            assert [one.release for one in containers] == [self.expected[name]] * 2, name
+            revision = self.world.find_record(name).revision
+            self.origins[name].setdefault(revision, self.model.releases[-1])
+
+    async def settle(self):
+        """Let the cluster work, and compare its containers with the model (3, 4 and 5)."""
+        before, model = dict(self.cluster.containers), self.model
+        unchanged = {name for name in SERVICES if model.running.get(name) == model.contents[name]}
+        await self.cluster.settle()
+        model.settle()
+        for name in SERVICES:
+            containers = self.list_containers(name)
+            contents = [one.content for one in containers]
+            assert contents == [model.running[name]] * model.replicas[name], name
             assert {one.password for one in containers} == {self.password}, name
+        return [
+            container
+            for task, container in before.items()
+            if container.service in unchanged and self.cluster.containers.get(task) is not container
+        ]
+
+    async def check_outcome(self, *, is_settled):
+        """Check that the last deployment succeeds only if its own result serves (6)."""
+        response, contents = self.awaited
+        is_replaced = any(self.model.contents[name] != one for name, one in contents.items())
+        query = WaitQuery("shop", response.services, response.revision, kind=WriteKind.DEPLOYMENT)
+        outcome = (await wait_for_result(self.client, replace(query, timeout_s=0.0))).outcome
+        assert (outcome is WaitOutcome.REPLACED) == is_replaced
+        if contents.items() - self.model.running.items():
+            assert outcome is not WaitOutcome.CONVERGED
+        elif is_settled and not is_replaced:
+            assert outcome is WaitOutcome.CONVERGED
+
+    async def check_history(self):
+        """Compare `dray history` with the model's releases, and with what the containers run."""
+        newest, *earlier = (await self.client.list_releases("shop")).releases
+        good = [one for one in self.model.releases if one.has_served and not one.is_reverted]
+        served = {one.number for one in earlier if one.state is ReleaseState.SERVED}
+        assert served == {one.number for one in good}
+        assert (newest.state is ReleaseState.SERVING) == (self.model.contents == self.model.running)
+        for name in SERVICES:
             revisions = (await self.client.list_revisions("shop", name)).revisions
             history = json.loads(json.dumps(HistoryView(revisions, 0.0).to_json()))
-            for container in containers:
+            for container in self.list_containers(name):
                 (shown,) = (row for row in history if row["revision"] == container.revision)
-                assert shown["image_digest"] == container.release.digest
                 (record,) = (one for one in revisions if one.revision == container.revision)
-                digests = {
-                    key: await self.hash(record, key, data) for key, data in container.release.files
-                }
-                assert shown["files"] == {f"/etc/{key}": value for key, value in digests.items()}
-                self.served[name][container.revision] = container.release
+                if self.tags[name] == PULLED:
+                    assert shown["image_digest"] == digest_of(f"manifest {container.content.image}")
+                assert shown["files"] == await self.hash_files(record, container.content.files)
 
-    async def hash(self, record, key, content):
-        """Return the digest of a file's content; that of a private file has a salt."""
-        (ref,) = (ref for ref in record.files if ref.key == key)
-        item = (await self.made.writer.get(build_store_key("shop", ref))).item
-        salt = self.made.first.sealer.unseal(decode_as(item, ContentRecord)).salt
-        return f"sha256:{hashlib.sha256(salt + content).hexdigest()}"
+    async def hash_files(self, record, files):
+        """Return the digests of a container's files; that of a private file has a salt."""
+        container, digests = record.spec.task.container, {}
+        keys = {mount.target: mount.source for mount in (*container.configs, *container.secrets)}
+        for name, content in files:
+            (ref,) = (ref for ref in record.files if ref.key == keys[f"/etc/{name}"])
+            salt = (await self.cluster.read_content(ref)).salt
+            digests[f"/etc/{name}"] = f"sha256:{hashlib.sha256(salt + content).hexdigest()}"
+        return digests
 
-    # --- the user ---
+    # --- deployments ---
 
-    async def apply(self, names, files):
-        """Deploy some services with these files, as `dray up` does."""
-        table = ImageTable(self.snapshot, "shop")
-        services = [self.build_service(name) for name in names]
-        images = map(table.find_next_image, services)
-        pins = [image.pin if image else ImagePin(self.published) for image in images]
-        used = {key for name in names for key in MOUNTED[name]}
-        contents = {key: data for key, data in files.items() if key in used}
-        contents["pw"] = self.password
-        secrets = [key for key in contents if key in ("key", "pw")]
-        project = ProjectSpec(
-            "shop",
-            tuple(replace(spec, image_pin=pin) for spec, pin in zip(services, pins, strict=True)),
-            configs=tuple(
-                ConfigSpec(key, f"shop_{key}", content=contents[key])
-                for key in sorted(contents.keys() - secrets)
-            ),
-            secrets=tuple(SecretSpec(key, f"shop_{key}", content=contents[key]) for key in secrets),
-        )
-        await self.client.apply_project(project)
+    async def sit_down(self, up):
+        """Switch to the computer of a deployment, and check out its files."""
+        world, services = self.world, {}
+        world.laptop, world.checkout = self.engines[up.computer], up.build
+        for name, tag in self.tags.items():
+            services[name] = {
+                "image": tag,
+                "volumes": [f"./{file}:/etc/{file}:ro" for file in MOUNTED[name]],
+                "secrets": ["pw"],
+                "deploy": {"replicas": REPLICAS, "update_config": {"order": self.order}},
+            }
+        services["web"] |= {"build": "."} if self.tags["web"] == BUILT else {}
+        project = {"name": "shop", "services": services, "secrets": {"pw": {"file": "./pw"}}}
+        files = {**up.files, "pw": self.password, world.file.name: json.dumps(project).encode()}
+        await asyncio.to_thread(write_files, world.file.parent, files)
 
-    def build_service(self, name):
-        """Return a service as the Compose file has it."""
-        update = UpdatePolicy(order=self.order, prefers_rollback=True)
-        spec = a_service(name, image="shop:latest", replicas=2, update=update)
-        mounts = {key: FileMount(key, f"/etc/{key}") for key in MOUNTED[name] if key != "pw"}
-        private = [mounts.pop("key")] if "key" in mounts else []
-        secrets = (*private, FileMount("pw", "/run/secrets/pw"))
-        container = replace(spec.task.container, configs=(*mounts.values(),), secrets=secrets)
-        paths = (LocalPath("/etc", LocalPlace.COPY, "./etc"),)
-        return replace(spec, task=replace(spec.task, container=container), local_paths=paths)
+    def choose_up(self, name, *, may_build=True):
+        """Edit a file or none, and return a deployment of one service or both."""
+        rng = self.rng
+        if rng.random() < 0.6:
+            self.checkout[rng.choice(MOUNTED[name])] = self.make_word().encode()
+        names = rng.choice([SERVICES, SERVICES, (name,)])
+        builds = may_build and "web" in names and self.tags["web"] == BUILT and rng.random() < 0.3
+        return Up(names, rng.choice(COMPUTERS), dict(self.checkout), self.make_word() * builds)
 
-    async def deploy_checkout(self, names):
-        """Deploy the checkout, whose files are good; a service without a change must stay."""
-        before, old = dict(self.containers), dict(self.expected)
-        await self.apply(names, self.checkout)
-        for name in names:
-            files = sorted(item for item in self.checkout.items() if item[0] in MOUNTED[name])
-            self.expected[name] = Release(self.next_digests[name], tuple(files))
-        await self.settle()
-        for task_id, container in before.items():
-            if old[container.service] == self.expected[container.service]:
-                assert self.containers.get(task_id) is container, f"{container} was replaced"
+    async def call_up(self, up):
+        """Run a deployment up to its write."""
+        print("   ", up)
+        await self.sit_down(up)
+        if up.build:
+            self.model.build(up.computer, up.build)
+        build = bool(up.build) or None
+        return await self.client.up(services=up.names, build=build, wait=False)
 
-    async def do_up(self, _):
-        """Edit a file or none, and deploy all services."""
-        if self.rng.random() < 0.7:
-            self.checkout[self.rng.choice(list(self.checkout))] = self.make_content()
-        await self.deploy_checkout(SERVICES)
+    def expect(self, up, response):
+        """Tell the model that a deployment is stored."""
+        model = self.model
+        if up.build:
+            model.pull(BUILT, up.build)
+        for tag, places in ((BUILT, [up.computer]), (ON_NODES, self.world.nodes)):
+            if tag in self.tags.values():
+                model.use_builds(tag, up.names, places)
+        files = {name: tuple((key, up.files[key]) for key in MOUNTED[name]) for name in up.names}
+        model.deploy(files)
+        model.replicas |= dict.fromkeys(up.names, REPLICAS)
+        self.awaited = response, {name: model.contents[name] for name in up.names}
+        self.check_store()
 
-    async def do_up_service(self, name):
-        """Edit the shared file, and deploy one service."""
-        self.checkout["shared"] = self.make_content()
-        await self.deploy_checkout([name])
+    async def deploy(self, up):
+        """Deploy, wait, and check that no container is replaced without a reason."""
+        is_scaled = any(self.model.replicas.get(name, 0) > REPLICAS for name in up.names)
+        self.expect(up, await self.call_up(up))
+        replaced = await self.settle()
+        assert is_scaled or not replaced
+        await self.check_outcome(is_settled=True)
+
+    @contextlib.asynccontextmanager
+    async def hold(self, up):
+        """Yield a deployment that the manager has planned but not written, and its gate."""
+        events = {name: asyncio.Event() for name in ("reached", "opened", "left")}
+        self.gate = gate = SimpleNamespace(**events)
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(self.call_up(up))
+            await asyncio.wait_for(gate.reached.wait(), DEADLINE_S)
+            yield task, gate
+
+    async def begin(self):
+        """Deploy the project for the first time."""
+        self.world.publish(PULLED, "first")
+        self.world.build(self.world.nodes[1], ON_NODES, "first")
+        build = "first" * (self.tags["web"] == BUILT)
+        await self.deploy(Up(SERVICES, COMPUTERS[0], dict(self.checkout), build))
+
+    async def do_up(self, name):
+        """Deploy the checkout."""
+        await self.deploy(self.choose_up(name))
 
     async def do_undo_edits(self, name):
         """Restore the files that a service runs with, and deploy it."""
-        self.checkout |= dict(self.expected[name].files)
-        await self.deploy_checkout([name])
+        self.checkout |= dict(self.model.running[name].files)
+        await self.deploy(Up((name,), self.rng.choice(COMPUTERS), dict(self.checkout)))
 
     async def do_failing_up(self, name):
-        """Deploy one service or both with a bad file; nothing is expected to change."""
-        key = self.rng.choice([key for key in MOUNTED[name] if key != "pw"])
-        names = SERVICES if key == "shared" and self.rng.random() < 0.5 else [name]
-        await self.apply(names, {**self.checkout, key: self.make_content(b"bad")})
+        """Deploy a bad file, so that the services which mount it are rolled back."""
+        up, bad = self.choose_up(name), self.make_word("bad").encode()
+        await self.deploy(replace(up, files=up.files | {self.rng.choice(MOUNTED[name]): bad}))
 
-    async def do_revert(self, name):
-        """Revert a service to any kept revision that has served."""
-        kept = {r.revision for r in (await self.client.list_revisions("shop", name)).revisions}
-        number = self.rng.choice(sorted(kept & self.served[name].keys()))
-        reply = await self.client.revert_service("shop", name, number)
-        is_same = self.expected[name] == self.served[name][number]
-        assert is_same or reply.service.kind is ChangeKind.REPLACED
-        self.expected[name] = self.served[name][number]
-        self.follow_deployed_pin(name)
+    async def do_slow_up(self, name):
+        """Let another command come between the plan of a deployment and its write (5)."""
+        up = self.choose_up(name)
+        async with self.hold(up) as (task, gate):
+            await self.step(self.rng.choice(OVERLAPPING_STEPS))
+            await self.sit_down(up)
+            gate.opened.set()
+        self.expect(up, task.result())
+        await self.settle()
+        await self.check_outcome(is_settled=True)
 
-    def follow_deployed_pin(self, name):
-        """Expect the next `up` to keep the image that a service runs, unless a pull waits."""
-        if not any(pin.service == name for pin in self.snapshot.tag_pins.get("shop", ())):
-            self.next_digests[name] = self.expected[name].digest
+    async def do_killed_up(self, name):
+        """Kill a client before its write. One that leaves after it is any other `up`."""
+        before = self.snapshot
+        async with self.hold(self.choose_up(name)) as (task, gate):
+            task.cancel()
+            await asyncio.wait_for(gate.left.wait(), DEADLINE_S)
+        assert self.snapshot.revision == before.revision
+
+    async def do_overtaken_up(self, name):
+        """Let another command come between the write of a deployment and its outcome."""
+        up = self.choose_up(name)
+        self.expect(up, await self.call_up(up))
+        awaited, step = self.awaited, self.rng.choice(OVERLAPPING_STEPS)
+        await self.step(step)
+        self.awaited = awaited
+        await self.check_outcome(is_settled=False)
+        await self.settle()
+        await self.check_outcome(is_settled=True)
+
+    # --- images ---
+
+    async def do_new_image(self, name, computer=None):
+        """Publish, pull or build an image; that alone changes no container."""
+        world, word, tag = self.world, self.make_word(), self.tags[name]
+        if tag == PULLED:
+            world.publish(PULLED, word)
+            if computer or self.rng.random() < 0.7:
+                await self.sit_down(Up((), COMPUTERS[0], self.checkout))
+                assert await world.run("pull", name) == 0, world.err
+                self.model.pull(PULLED, word)
+            return
+        places = world.nodes if tag == ON_NODES else self.engines
+        place = computer if computer in places else self.rng.choice(list(places))
+        world.build(places[place], tag, word)
+        self.model.build(place, word)
+        for engine in world.nodes.values():
+            engine.prune()
+
+    async def do_release_image(self, name):
+        """Make an image, and deploy it."""
+        up = self.choose_up(name, may_build=False)
+        await self.do_new_image(name, up.computer)
+        await self.deploy(up)
+
+    # --- reverts ---
+
+    async def do_revert_project(self, _):
+        """Revert to the last release that served, twice, or else to a good one by number (7)."""
+        model = self.model
+        good = [r for r in model.releases if not any(c.is_broken for c in r.contents.values())]
+        target = model.choose_revert_release()
+        if target is None or self.rng.random() < 0.25:
+            target = self.rng.choice(good)
+            await self.client.revert_project("shop", to_release=target.number)
+        else:
+            assert (await self.client.revert_project("shop")).to_release == target.number
+            await self.check_repetition(self.client.revert_project("shop"))
+        model.revert_project(target)
+
+    async def do_revert_service(self, name):
+        """Revert a service to the last revision that served, twice, or to a good one by number."""
+        origins = self.origins[name]
+        kept = [one.revision for one in (await self.client.list_revisions("shop", name)).revisions]
+        good = [n for n in kept if n in origins and not origins[n].contents[name].is_broken]
+        number = self.rng.choice([None, self.rng.choice(good)])
+        try:
+            reply = await self.client.revert_service("shop", name, number)
+        except FailedPrecondition:
+            if number is None:  # no other content has served
+                return
+            raise
+        assert reply.to_revision in good
+        if number is None:
+            await self.check_repetition(self.client.revert_service("shop", name))
+        self.model.revert_service(name, origins[reply.to_revision])
+
+    async def check_repetition(self, revert):
+        """Check that a revert which follows another changes nothing."""
+        before = self.snapshot
+        await revert
+        after = self.snapshot
+        assert (after.services, after.releases) == (before.services, before.releases)
+        assert after.tag_pins == before.tag_pins
+
+    # --- other commands, and failures ---
+
+    async def do_scale(self, name):
+        """Change a number of replicas, which is no part of a release."""
+        self.model.replicas[name] = self.rng.randint(1, 3)
+        await self.client.scale_services("shop", {name: self.model.replicas[name]})
 
     async def do_restart(self, name):
-        """Stop and start a service's containers."""
+        """Restart a service. After a rollback, that is a revert to what runs."""
         await self.client.restart_services("shop", [name])
-        self.follow_deployed_pin(name)
+        if self.model.contents[name].is_broken:
+            self.model.revert_service(
+                name, self.origins[name][self.list_containers(name)[0].revision]
+            )
 
     async def do_stop_and_start(self, name):
         """Stop a service, and start it again."""
         await self.client.scale_services("shop", {name: 0}, is_stop=True)
-        await self.settle()
-        await self.client.scale_services("shop", {name: 2})
-        self.follow_deployed_pin(name)
+        self.check_store()
+        await self.cluster.settle()
+        await self.client.scale_services("shop", {name: self.model.replicas[name]})
 
     async def do_set_secret(self, _):
         """Give the declared secret a new value."""
-        self.password = self.make_content()
+        self.password = self.make_word().encode()
         await self.client.set_secret("shop", "pw", self.password)
-        for name in SERVICES:
-            self.follow_deployed_pin(name)
-
-    async def do_publish(self, _):
-        """Move the tag in the registry."""
-        self.published = self.make_digest()
-
-    async def do_pull(self, name):
-        """Resolve the tag again; that alone changes no container."""
-        tag = get_tag(self.snapshot.services[a_key(name)].spec)
-        await self.client.set_tag_pins("shop", {tag: self.published})
-        self.next_digests = dict.fromkeys(SERVICES, self.published)
 
     async def do_down(self, _):
         """Remove the project, and deploy it again."""
         await self.client.remove_project("shop")
-        await self.settle()
-        assert not self.containers
-        self.served = {name: {} for name in SERVICES}
-        await self.deploy_checkout(SERVICES)
+        await self.cluster.settle()
+        assert not self.cluster.containers
+        response, _ = self.awaited
+        query = WaitQuery("shop", response.services, response.revision, timeout_s=0.0)
+        assert (await wait_for_result(self.client, query)).outcome is WaitOutcome.REMOVED
+        self.model.remove()
+        self.stored, self.origins = {}, {name: {} for name in SERVICES}
+        await self.deploy(Up(SERVICES, self.rng.choice(COMPUTERS), dict(self.checkout)))
 
     async def do_crash(self, name):
         """Let a container exit, so that its node starts it again."""
-        tasks = sorted(key for key, one in self.containers.items() if one.service == name)
-        del self.containers[self.rng.choice(tasks)]
+        containers = self.cluster.containers
+        del containers[
+            self.rng.choice(sorted(k for k in containers if containers[k].service == name))
+        ]
 
     async def do_failover(self, name):
         """Lose a node of a service until its tasks run elsewhere."""
-        nodes = sorted(one.node for one in self.containers.values() if one.service == name)
-        self.down_node = self.rng.choice(nodes)
+        self.cluster.down_node = self.rng.choice([one.node for one in self.list_containers(name)])
         await self.settle()
-        await self.check()
-        self.down_node = None
+        self.cluster.down_node = None
 
 
 def list_seeds():
-    """Return the seeds; the main suite runs the first few."""
-    return [pytest.param(seed, marks=[pytest.mark.slow] * (seed >= 3)) for seed in range(12)]
+    """Return the seeds: each layout on both image stores. The main suite runs the first half."""
+    return [pytest.param(seed, marks=[pytest.mark.slow] * (seed >= 4)) for seed in range(8)]
 
 
 @pytest.mark.parametrize("seed", list_seeds())
-async def test_each_task_has_the_image_and_the_files_of_its_revision(seed):
-    """It also has those that its user expects: only `up` and `revert` change them."""
-    rng = random.Random(seed)
-    async with cluster() as made, made.client() as client:
-        await with_nodes(made, len(NODES))
-        site = Site(made, client, rng)
-        await site.deploy_checkout(SERVICES)
-        await site.check()
+async def test_releases_keep_their_invariants(seed, tmp_path, monkeypatch):
+    """Commands overlap, clients are killed, nodes fail, and two computers build."""
+    rng, layout = random.Random(seed), LAYOUTS[seed % len(LAYOUTS)]
+    has_containerd = (seed + seed // len(LAYOUTS)) % 2 == 1
+    async with (
+        open_world(tmp_path, monkeypatch, nodes=3, has_containerd=has_containerd) as world,
+        ComposeClient([world.made.first.address], limits=world.made.limits) as client,
+    ):
+        site = Site(world, client, rng, layout, monkeypatch)
+        await site.begin()
         for step in rng.choices(list(STEP_WEIGHTS), list(STEP_WEIGHTS.values()), k=STEPS):
-            name = rng.choice(SERVICES)
-            print(step, name)  # shown if the test fails
-            await getattr(site, f"do_{step}")(name)
+            await site.step(step)
             await site.settle()
-            await site.check()
+            await site.check_history()
