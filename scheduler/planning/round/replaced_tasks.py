@@ -13,6 +13,7 @@ from dray.model import (
     AttemptState,
     NodeCondition,
     ServiceKey,
+    ServiceRevision,
     TaskAssignment,
 )
 from dray.names import NodeId, TaskId
@@ -55,7 +56,7 @@ class ReplacedTasks:
         history = {
             key: kept
             for key, tasks in self.by_service.items()
-            if (kept := tasks if key in snapshot.services else _select_on_nodes(tasks, down))
+            if (kept := tasks if key in snapshot.services else _select_lost(snapshot, tasks, down))
         }
         for step in steps[-RECORDED_STEPS_MAX:]:
             key = step.action.slot.service_key
@@ -72,7 +73,8 @@ class ReplacedTasks:
                     if (task := _find_removed_task(snapshot, edit)) is not None:
                         report = _last_report(observed, task.task_id, now_unix_s)
                         past = _build_history_entry(snapshot, edit.node_id, task, report, reason)
-                        history[key] = _prepend_and_trim(past, history.pop(key, ()))
+                        if record is not None or _select_lost(snapshot, (past,), down):
+                            history[key] = _prepend_and_trim(past, history.pop(key, ()))
                 elif not isinstance(edit, AddTaskEdit):
                     self._stop_reasons[edit.task_id] = reason
                 elif key in history:  # a kept task that starts again was not replaced
@@ -82,8 +84,15 @@ class ReplacedTasks:
         self.by_service = dict(list(history.items())[-TRACKED_SERVICES_MAX:])
 
 
-def _select_on_nodes(tasks: tuple[Task, ...], nodes: set[NodeId]) -> tuple[Task, ...]:
-    return tuple(task for task in tasks if task.node_id in nodes)
+def _select_lost(snapshot: Snapshot, tasks: Sequence[Task], down: set[NodeId]) -> tuple[Task, ...]:
+    """Return the tasks that may still run on nodes that are down; those stop their singletons."""
+
+    def is_singleton(task: Task) -> bool:
+        revision = ServiceRevision(task.service_revision)
+        record = snapshot.service_revision(task.slot.service_key, revision)
+        return record is not None and record.spec.dray.singleton
+
+    return tuple(task for task in tasks if task.node_id in down and not is_singleton(task))
 
 
 def _find_removed_task(snapshot: Snapshot, edit: RemoveTaskEdit) -> TaskAssignment | None:

@@ -371,6 +371,26 @@ def test_history_keeps_a_removed_services_task_while_its_node_is_down() -> None:
         assert len(replaced.by_service.get(a_key(), ())) == count
 
 
+@pytest.mark.parametrize("is_removed_first", [False, True])
+def test_history_drops_a_removed_singletons_task_although_its_node_is_down(
+    is_removed_first: bool,
+) -> None:
+    """Once its revision is gone too, `dray down` could not tell that the node has stopped it."""
+    task, node, replaced = task_id(1), node_id(2), ReplacedTasks()
+    record = a_record(a_service(dray=ServiceExtensions(singleton=True)))
+    deployed = a_snapshot([record], {2: [a_task(1)]})
+    removed = replace(deployed, services={}, revisions={(a_key(), record.revision): record})
+    observed = ObservedState(nodes={node: NodeObservation(NodeCondition.DOWN, 0.0)})
+    drop = AssignmentStep(
+        ForgetTask(a_slot(), task, node, ActionReason.NODE_DOWN), (RemoveTaskEdit(node, task),)
+    )
+    replaced.record_steps(removed if is_removed_first else deployed, observed, [drop], 0.0)
+    if not is_removed_first:
+        assert a_key() in replaced.by_service
+        replaced.record_steps(removed, observed, [], 0.0)
+    assert replaced.by_service == {}
+
+
 def test_a_service_says_that_it_waits_for_its_failover_delay() -> None:
     """An update waits for it too, so `up` must name it."""
     worker = Worker(a_service(dray=ServiceExtensions(failover_delay_s=600.0)))
