@@ -22,6 +22,7 @@ from dray.scheduler.features.alerts.feature import AlertService
 from dray.scheduler.features.projects.explain import ExplainHandler
 from dray.scheduler.features.volumes.handlers.moves import ReplicationHandlers
 from dray.scheduler.features.waits.core import endings
+from dray.scheduler.features.waits.core.stops import NODES_MAX
 from dray.scheduler.features.waits.core.wait import LINES_MAX, Wait
 from dray.scheduler.features.waits.old_leader import call_leader, fetch_state
 from dray.scheduler.features.waits.protection import check_protection
@@ -40,6 +41,7 @@ from dray.views import (
 )
 
 TIMEOUT_S_MAX: Final = 366 * 86_400.0
+CHANGES_MAX: Final = 50_000  # a write may replace all 10,000 services of a project, and end runs
 HEARTBEAT_INTERVAL_S: Final = 5.0
 EXPLAIN_TIMEOUT_S: Final = 5.0  # short: the user has already waited out the command's timeout
 SERVICES_SHOWN_MAX: Final = 3  # they fit a terminal, and the first is usually the cause
@@ -95,7 +97,8 @@ class WaitHandler(Handlers):
             if state.leader_state is None and query.goal is not WaitGoal.STORED:
                 raise NotLeader("no leader is connected to the nodes", hint="see `dray status`")
             observe = partial(wait.observe, now_s=start_s)
-            if len(query.changes) > _INLINE_SERVICES_MAX:
+            # Any of the stored services may be a dependency of an awaited one.
+            if max(len(query.changes), len(state.snapshot.services)) > _INLINE_SERVICES_MAX:
                 response = await asyncio.to_thread(observe, state)
             else:
                 response = await self._states.run_in_thread_if_large(state, observe)
@@ -175,6 +178,10 @@ class WaitHandler(Handlers):
 
 
 def _parse(request: cluster_pb2.WaitRequest) -> tuple[WaitQuery, WaitPosition]:
+    if len(request.query.changes) > CHANGES_MAX or len(request.position.unconfirmed) > NODES_MAX:
+        raise InvalidRequest(
+            f"a wait may name at most {CHANGES_MAX} services and {NODES_MAX} nodes"
+        )
     query = from_proto(request.query, WaitQuery, name="query")
     position = from_proto(request.position, WaitPosition, name="position")
     check_project_name(query.project)

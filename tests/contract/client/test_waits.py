@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
 from dataclasses import replace
 
 import pytest
 
 from dray.cli.base.exit_status import ExitCode
-from dray.deploy.waiting import wait_for_result
+from dray.deploy.waiting import name_services, wait_for_result
 from dray.errors import InvalidRequest, Unimplemented
-from dray.model import ConstraintOp, NodeCondition, Placement, PlacementConstraint
+from dray.model import ConstraintOp, Dependency, NodeCondition, Placement, PlacementConstraint
+from dray.scheduler.features.waits import feature as wait_feature
 from dray.scheduler.features.waits.core import wait as wait_core
 from dray.scheduler.planning.reasons import AnonymousVolumeStays
 from dray.scheduler.state.peers import Peers
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.interface import Delete
-from dray.views import ServiceAction, WaitGoal, WaitOutcome, WaitQuery, WriteKind
+from dray.views import ChangeKind, ServiceAction, WaitGoal, WaitOutcome, WaitQuery, WriteKind
 from tests.contract.client.commands import run
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.contract.client.tenants import two_tenants
@@ -142,6 +144,21 @@ async def test_a_stop_fails_if_its_service_is_started_again():
     assert result.message == "shop/web was started by somebody else meanwhile"
 
 
+async def test_a_second_stop_also_fails_if_its_service_is_started_again():
+    """It has written nothing, and waits for the container that the first one stops."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(WEB)
+        await start_task(made)
+        await client.control_services("shop", ServiceAction.STOP)
+        reply = await client.control_services("shop", ServiceAction.STOP)
+        query = WaitQuery("shop", reply.awaited, reply.revision, WaitGoal.STOPPED, timeout_s=10.0)
+        result = await interrupt(
+            client, query, lambda: client.control_services("shop", ServiceAction.START)
+        )
+    assert result.outcome is WaitOutcome.REPLACED
+
+
 async def test_a_wait_resumes_with_the_next_leader_and_keeps_what_it_knew():
     """That leader has never seen the task that was given up with its node."""
     async with cluster(2) as made, made.client() as client:
@@ -222,6 +239,34 @@ async def test_a_timeout_out_of_range_is_refused(timeout_s):
     async with cluster() as made, made.client() as client:
         with pytest.raises(InvalidRequest):
             await wait_for_result(client, WaitQuery("shop", timeout_s=timeout_s))
+
+
+async def test_a_wait_for_more_services_than_a_write_can_change_is_refused(monkeypatch):
+    """Each of them would be looked up after every change of the cluster."""
+    monkeypatch.setattr(wait_feature, "CHANGES_MAX", 1)
+    changes = name_services(("db", "web"), ChangeKind.REMOVED)
+    async with cluster() as made, made.client() as client:
+        with pytest.raises(InvalidRequest, match="at most 1 services"):
+            await wait_for_result(client, WaitQuery("shop", changes, goal=WaitGoal.REMOVED))
+
+
+async def test_the_dependencies_of_an_awaited_service_are_not_read_on_the_event_loop(monkeypatch):
+    """One service may have thousands, and the loop also answers the nodes."""
+    observe, threads = wait_core.Wait.observe, set()
+
+    def record_thread(*arguments, **options):
+        threads.add(threading.current_thread())
+        return observe(*arguments, **options)
+
+    monkeypatch.setattr(wait_feature, "_INLINE_SERVICES_MAX", 1)
+    monkeypatch.setattr(wait_core.Wait, "observe", record_thread)
+    web = replace(a_service("web"), depends_on=(Dependency("db"),))
+    project = project_of(a_service("db"), web)
+    async with cluster() as made, made.client() as client:
+        query = await deploy(client, project, timeout_s=0.0)
+        await wait_for_result(client, replace(query, changes=query.changes[1:]))
+    assert threads
+    assert threading.current_thread() not in threads
 
 
 async def test_a_task_that_its_data_keeps_on_an_unsuitable_node_fails_up_and_status(monkeypatch):

@@ -6,8 +6,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from dray.views.waits import DEFAULT_WAIT_S
-
 from dray.model import PORT_TIMEOUT_S, ServiceKey
 from dray.scheduler.features.waits.core import stops
 from dray.scheduler.features.waits.core.later_writes import ENDING_GOALS, LaterWrites
@@ -29,6 +27,7 @@ from dray.views import (
     WriteKind,
 )
 from dray.views.text import join_truncated, pluralize
+from dray.views.waits import DEFAULT_WAIT_S
 
 BLOCKED_RECHECK_S: Final = 2.0  # nodes probe a busy port every second, which may just be free
 LINES_MAX: Final = 300  # of each list of texts in a response, so that it fits a message
@@ -92,6 +91,7 @@ class Wait:
         self._unconfirmed = position.unconfirmed
         self._sent: dict[str, ServiceProgress] = {}
         self._observed_s = now_s
+        self._pause_left_s: float | None = None  # of the default timeout, while a port is missing
         self._blocked_since_s: float | None = None
         self._hooks_revision = query.revision
         self.is_deployment = query.kind in (WriteKind.DEPLOYMENT, WriteKind.CREATION)
@@ -105,8 +105,8 @@ class Wait:
 
     def observe(self, state: ClusterState, now_s: float) -> WaitResponse:
         """Return what has happened since the last call, with the result if the wait is over."""
-        is_paused = self._query.timeout_s is None and self.tracker.awaits_ports()
-        waited_s = self._position.waited_s + (0.0 if is_paused else now_s - self._observed_s)
+        paused_s = min(now_s - self._observed_s, self._pause_left_s or 0.0)
+        waited_s = self._position.waited_s + now_s - self._observed_s - paused_s
         self._observed_s, result, activity = now_s, None, ""
         lines: list[str] = []
         if state.snapshot.revision >= self._query.revision:  # else the write is not here yet
@@ -117,9 +117,14 @@ class Wait:
             elif result is None:
                 lines = self._observe_services(state, now_s)
                 result, activity = self._judge(state, now_s)
-        remaining_s = self._timeout_s + self.tracker.total_canary_pause_s() - waited_s
-        if self._query.timeout_s is None and self.tracker.awaits_ports():
-            remaining_s += PORT_TIMEOUT_S  # a task's node limits how long it may take to listen
+        if self._query.timeout_s is not None or not self.tracker.awaits_ports():
+            self._pause_left_s = None
+        elif self._pause_left_s is None:
+            self._pause_left_s = PORT_TIMEOUT_S  # a lost node never reports that this is over
+        else:
+            self._pause_left_s -= paused_s
+        extra_s = self.tracker.total_canary_pause_s() + (self._pause_left_s or 0.0)
+        remaining_s = self._timeout_s + extra_s - waited_s
         if result is None and remaining_s <= 0:
             result = self._describe_timeout(state)
         self._position = WaitPosition(
