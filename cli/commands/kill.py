@@ -58,16 +58,13 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _send_signal(
     client: Client, args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
-    from dray.cli.workflows.compose.deployed_comparison import drop_unselected, load_if_different
     from dray.cli.workflows.compose.edited_copies import warn_of_edited_copies
     from dray.cli.workflows.services.containers import fetch_containers, warn_if_unknown
     from dray.cli.workflows.services.main_process import ask_container
-    from dray.cli.workflows.services.selection import fetch_services, select_services
+    from dray.cli.workflows.services.selection import fetch_selected
     from dray.views import ExecStart, TaskTarget
 
-    deployed = await fetch_services(client, project)
-    local = await load_if_different(args, context, project, deployed, names)
-    selected = drop_unselected(args, local, select_services(project, deployed, names, local))
+    selected = await fetch_selected(client, args, context, project, names)
     containers = await fetch_containers(client, project, selected) if selected else []
     warn_if_unknown(context, containers)
     running = [item for item in containers if item.state == "running"]

@@ -58,14 +58,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _select_removable(
     client: Client, args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> list[str]:
-    from dray.cli.workflows.compose.deployed_comparison import drop_unselected, load_if_different
     from dray.cli.workflows.logs.stream import has_exited
-    from dray.cli.workflows.services.selection import fetch_services, select_services
+    from dray.cli.workflows.services.selection import fetch_selected
     from dray.model import JOB_KINDS
 
-    deployed = await fetch_services(client, project)
-    local = await load_if_different(args, context, project, deployed, names)
-    services = drop_unselected(args, local, select_services(project, deployed, names, local))
+    services = await fetch_selected(client, args, context, project, names)
     # A job has no container once it has ended, and other services still need its result.
     return [
         name

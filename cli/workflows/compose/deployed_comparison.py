@@ -7,7 +7,7 @@ have. Where only a name selects the project, they act on all of it.
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dray.cli.base.context import Context
     from dray.compose import Loaded
     from dray.model import ServiceSpec
-    from dray.views import Service, ServiceSelection
+    from dray.views import ServiceSelection
 
 
 def load_local_project(
@@ -56,37 +56,6 @@ def load_local_project(
     if must_be_valid and isinstance(loaded, Rejected):
         raise FailedPrecondition(f"the Compose file cannot be loaded: {loaded.problems[0]}")
     return None if isinstance(loaded, Rejected) or loaded.project.name != project else loaded
-
-
-async def load_if_different(
-    args: argparse.Namespace,
-    context: Context,
-    project: str,
-    deployed: Mapping[str, Service],
-    names: Iterable[str] = (),
-) -> Loaded | None:
-    """Return `load_local_project`, unless the file plainly selects what is deployed and named.
-
-    The file was read for the project's name, but converting it takes a fifth of a command's start.
-    """
-    import asyncio
-
-    declared = get_declared_services(args)
-    selected = {name for name, service in declared.items() if not service.get("profiles")}
-    services = {name for name, item in deployed.items() if item.record.spec.dray.run is None}
-    if services and set(names) <= services <= selected:
-        return None
-    return await asyncio.to_thread(load_local_project, args, context, project)
-
-
-def drop_unselected(
-    args: argparse.Namespace, local: Loaded | None, services: Mapping[str, Service]
-) -> dict[str, Service]:
-    """Return the services, but without names only those that the file selects."""
-    if not local or args.services or includes_orphans(args, local):
-        return dict(services)
-    selected = {service.name for service in local.project.services}
-    return {n: item for n, item in services.items() if n in selected or item.record.spec.dray.run}
 
 
 def includes_orphans(args: argparse.Namespace, local: Loaded) -> bool:

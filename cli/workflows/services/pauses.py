@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import parse_services
-from dray.cli.workflows.compose.deployed_comparison import drop_unselected, load_if_different
 from dray.cli.workflows.services.containers import fetch_containers, select_active, warn_if_unknown
 from dray.cli.workflows.services.main_process import ask_container
-from dray.cli.workflows.services.selection import fetch_services, select_services
+from dray.cli.workflows.services.selection import fetch_selected
 from dray.clock import SystemClock
 from dray.errors import DrayError
 from dray.utils.polling import poll
@@ -41,9 +40,7 @@ async def _set_paused(
     *,
     is_paused: bool,
 ) -> ExitCode:
-    deployed = await fetch_services(client, project)
-    local = await load_if_different(args, context, project, deployed, names)
-    selected = drop_unselected(args, local, select_services(project, deployed, names, local))
+    selected = await fetch_selected(client, args, context, project, names)
     active = select_active(await fetch_containers(client, project, selected)) if selected else []
     warn_if_unknown(context, active)
     if not active:

@@ -6,10 +6,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from dray.errors import NotFound
+lazy from dray.cli.workflows.compose.deployed_comparison import read_selection
 
 if TYPE_CHECKING:
+    import argparse
+
+    from dray.cli.base.context import Context
     from dray.client import Client
-    from dray.compose import Loaded
     from dray.model import ServiceSpec
     from dray.views import Service
 
@@ -23,15 +26,32 @@ async def fetch_services(client: Client, project: str) -> dict[str, Service]:
     return {service.record.spec.name: service for service in listed}
 
 
-def select_services(
-    project: str, services: Mapping[str, Service], names: Sequence[str], local: Loaded | None = None
+async def fetch_selected(
+    client: Client, args: argparse.Namespace, context: Context, project: str, names: Sequence[str]
 ) -> dict[str, Service]:
-    """Return the named services, or all. Those that only the `local` file has are skipped.
+    """Return the named services; without names, the runs and those that the file selects."""
+    deployed = await fetch_services(client, project)
+    file, includes_orphans = await read_selection(args, context, project)
+    declared = (*file.services, *file.inactive_services) if file else ()
+    services = select_services(project, deployed, names, declared)
+    if file is None or names or includes_orphans:
+        return services
+    active = set(file.services)
+    return {n: item for n, item in services.items() if n in active or item.record.spec.dray.run}
+
+
+def select_services(
+    project: str,
+    services: Mapping[str, Service],
+    names: Sequence[str],
+    declared: Iterable[str] = (),
+) -> dict[str, Service]:
+    """Return the named services, or all. Those that are only `declared` in a file are skipped.
 
     Raises:
         NotFound: There is no such service or project.
     """
-    known = {*services, *(local.declared_services if local else ())}
+    known = {*services, *declared}
     if not known:
         raise NotFound(
             f"there is no project {project} with services",
