@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -17,7 +16,7 @@ from dray.cli.workflows.compose.deployed_comparison import (
     list_volume_keys,
     load_local_project,
 )
-from dray.cli.workflows.services.remove import is_removed, wait_for_local_removal, wait_for_removal
+from dray.cli.workflows.services.remove import finish_removal, is_removed, wait_for_local_removal
 from dray.errors import DrayError, NotFound, UsageError
 
 if TYPE_CHECKING:
@@ -25,13 +24,7 @@ if TYPE_CHECKING:
     from dray.cli.workflows.storage.service_data import NodeVolume
     from dray.client import Client, Write
     from dray.compose import Loaded
-    from dray.views import (
-        ControlServicesResponse,
-        RemoveProjectResponse,
-        ServiceSelection,
-        Task,
-        TearDownProjectResponse,
-    )
+    from dray.views import RemoveProjectResponse, ServiceSelection, TearDownProjectResponse
 
 
 EXAMPLES = {
@@ -103,6 +96,7 @@ async def _remove_project_or_services(
     from dray.cli.workflows.compose.other_repository import confirm_repository
     from dray.cli.workflows.services.control import ServiceControl
     from dray.cli.workflows.storage.cleanup import note_kept_anonymous_volumes
+    from dray.cli.workflows.wait.exited import fetch_tasks
     from dray.client import Write
     from dray.views import ServiceAction
 
@@ -115,12 +109,14 @@ async def _remove_project_or_services(
             control.includes_orphans = includes_orphans(args, local)
         elif reports_as_compose(args) and not await _is_deployed(client, project):
             return await _check_leftovers(client, args, context, project)
-        tasks = () if args.detach or args.volumes else await _list_tasks(client, project)
+        tasks = () if args.detach or args.volumes else await fetch_tasks(client, project)
         volumes = await _find_own_volumes(control, local) if args.volumes else []
         reply = await control.send(write) if names or local else None
         if reply and (reply.services or reply.awaited):
             names = [change.service for change in (*reply.services, *reply.awaited)]
-            status = await _wait_for_services(control, reply, volumes)
+            # Docker removes a volume only after its containers, so -v waits despite --detach.
+            timeout_s = None if args.detach and not volumes else args.timeout
+            status = await finish_removal(client, context, project, reply, volumes, timeout_s)
         else:
             if reply and not reply.covers_project:
                 if names or not (local and args.volumes) or await _is_deployed(client, project):
@@ -138,13 +134,6 @@ async def _remove_project_or_services(
             removed = [task for task in tasks if not names or task.slot.service in names]
             await note_kept_anonymous_volumes(client, context.warn, removed)
         return status
-
-
-async def _list_tasks(client: Client, project: str) -> Sequence[Task]:
-    try:
-        return (await client.list_tasks(project, with_ended=True, with_history=True)).tasks
-    except NotFound:  # the write that follows reports it
-        return ()
 
 
 async def _store_selected_volumes(client: Client, local: Loaded) -> int:
@@ -251,25 +240,6 @@ async def _remove_project_and_wait(
             f"back, check with `dray volume ls --node {node}`"
         )
     return ExitCode.TIMED_OUT if holders else status
-
-
-async def _wait_for_services(
-    control: ServiceControl, reply: ControlServicesResponse, volumes: list[NodeVolume]
-) -> ExitCode:
-    """Wait until the tasks of removed services have ended, and remove their volumes."""
-    from dray.cli.workflows.storage.service_data import remove_volumes
-    from dray.cli.workflows.wait.converged import find_exit_code
-
-    client, context, args = control.client, control.context, control.args
-    # Docker removes a volume only after its containers, so -v waits despite --detach.
-    timeout_s = None if args.detach and not volumes else args.timeout
-    if (
-        result := await wait_for_removal(client, context, control.project, reply, timeout_s)
-    ) is None:
-        return ExitCode.CONVERGED
-    if is_removed(result):
-        await remove_volumes(client, context, volumes)
-    return find_exit_code(result)
 
 
 async def _find_own_volumes(control: ServiceControl, local: Loaded | None) -> list[NodeVolume]:

@@ -74,18 +74,14 @@ async def _select_removable(
 async def _remove(
     client: Client, args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
-    from dray.cli.workflows.services.remove import wait_for_local_removal, wait_for_removal
-    from dray.cli.workflows.storage.service_data import find_owner, find_volumes, remove_volumes
-    from dray.cli.workflows.wait.converged import find_exit_code
+    from dray.cli.workflows.services.remove import finish_removal, wait_for_local_removal
+    from dray.cli.workflows.storage.service_data import find_owner, find_volumes
     from dray.views import ServiceAction
 
     volumes = []
     if args.volumes:
         volumes = await find_volumes(client, project, lambda volume: find_owner(volume) in names)
     reply = await client.control_services(project, ServiceAction.REMOVE, names)
-    result = await wait_for_removal(client, context, project, reply, args.timeout)
-    assert result is not None
-    if not (status := find_exit_code(result)):
-        await remove_volumes(client, context, volumes)
+    if not (status := await finish_removal(client, context, project, reply, volumes, args.timeout)):
         await wait_for_local_removal(context, project, names)
     return status

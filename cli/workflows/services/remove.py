@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-lazy from dray.cli.workflows.wait.converged import wait_and_report
+from dray.cli.base.exit_status import ExitCode
+lazy from dray.cli.workflows.storage.service_data import remove_volumes
+lazy from dray.cli.workflows.wait.converged import find_exit_code, wait_and_report
 lazy from dray.views import WaitGoal, WaitOutcome, WaitQuery
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
+    from dray.cli.workflows.storage.service_data import NodeVolume
     from dray.client import Client
     from dray.views import ControlServicesResponse, WaitResult
 
@@ -17,24 +20,30 @@ LOCAL_REMOVAL_TIMEOUT_S: Final = 15.0
 _POLL_INTERVAL_S: Final = 0.1
 
 
-async def wait_for_removal(
+async def finish_removal(
     client: Client,
     context: Context,
     project: str,
     reply: ControlServicesResponse,
+    volumes: Sequence[NodeVolume],
     timeout_s: float | None,
-) -> WaitResult | None:
-    """Wait until the tasks of removed services have ended; without a timeout, do not."""
+) -> ExitCode:
+    """Wait until the tasks of removed services have ended, and remove their volumes.
+
+    Args:
+        timeout_s: None: do neither.
+    """
     changes = (*reply.services, *reply.awaited)
     names = ", ".join(f"{project}/{change.service}" for change in changes)
     if timeout_s is None:
         print(f"{names}: stopping", file=context.out)
-        return None
+        return ExitCode.CONVERGED
     query = WaitQuery(project, changes, reply.revision, WaitGoal.REMOVED, timeout_s=timeout_s)
     result = await wait_and_report(client, context, query)
     if is_removed(result):
         print(f"{names}: removed", file=context.out)
-    return result
+        await remove_volumes(client, context, volumes)
+    return find_exit_code(result)
 
 
 def is_removed(result: WaitResult) -> bool:
