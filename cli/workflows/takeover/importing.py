@@ -22,11 +22,11 @@ from dray.cli.workflows.takeover.node_files import NodeFiles
 from dray.cli.workflows.takeover.views import TakeoverPlanView, describe_way_back
 from dray.client import Write
 from dray.clock import SystemClock
-from dray.deploy.removed import retry_after_removal
+from dray.deploy.waiting import wait_for_result
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, UsageError
 from dray.images import registry_of
 from dray.utils.polling import poll
-from dray.views import Takeover, TakeoverPhase
+from dray.views import Takeover, TakeoverPhase, WaitGoal, WaitQuery
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -86,6 +86,18 @@ async def _is_current(client: Client, takeover: Takeover) -> bool:
     return project is not None and not project.is_removing
 
 
+async def wait_if_removing(client: Client, context: Context, name: str, timeout_s: float) -> None:
+    """Wait for an earlier `dray down` of the project; if it lasts, the takeover is refused."""
+    try:
+        project = (await client.get_project(name, with_environment=False)).project
+    except NotFound:
+        return
+    if project is not None and project.is_removing:
+        context.warn(f"project {name} is being removed: waiting for that")
+        query = WaitQuery(name, (), project.revision, WaitGoal.REMOVED, timeout_s=timeout_s)
+        await wait_for_result(client, query)
+
+
 async def _start(
     client: Client,
     context: Context,
@@ -124,8 +136,8 @@ async def _start(
         ),
         source=await asyncio.to_thread(files.build_source),
     )
-    preview = partial(start, Write(dry_run=True))
-    plan = await retry_after_removal(client, context, name, args.timeout, preview)
+    await wait_if_removing(client, context, name, args.timeout)
+    plan = await start(Write(dry_run=True))
     context.print_result(TakeoverPlanView(running, plan, paths.mounts))
     context.out.flush()
     for warning in (*plan.header.warnings, *plan.differences):
