@@ -52,11 +52,6 @@ def get_release_number(snapshot: Snapshot, project: str) -> int:
     return bool(record.counters) + (record.undo is not None)  # as inferred, without the cost
 
 
-def find_newest_release(snapshot: Snapshot, project: str) -> ReleaseRecord | None:
-    """Return a project's newest release; None: it has never had a service."""
-    return next(iter(list_releases(snapshot, project)), None)
-
-
 def list_releases(snapshot: Snapshot, project: str) -> list[ReleaseRecord]:
     """Return the kept releases of a project; the newest has not been judged."""
     record, releases = snapshot.projects.get(project), _list_stored(snapshot, project)
