@@ -90,12 +90,13 @@ class WaitQuery:
     Attributes:
         project: The project.
         changes: The `services` of the write's response; their own `changes` are not needed. With
-            revision 0, any revision of that service counts.
+            revision 0, any revision of that service counts. At most 50,000.
         revision: The `revision` of the write's response; 0: unknown.
         goal: What to wait for. None: convergence.
         kind: The kind of the write. None: any other.
         timeout_s: Seconds until the wait ends, at most a year; a canary's pauses are added. None:
-            300 s, which do not pass while a task has yet to listen on its port.
+            300 s, which do not pass for up to 15 minutes while a task has yet to listen on its
+            port.
         ignores_ports: A service need not have its published ports: they are taken over afterwards.
     """
 

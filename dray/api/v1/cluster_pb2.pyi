@@ -6990,14 +6990,14 @@ class WaitQuery(_message.Message):
     """The kind of the write. Absent: any other."""
     timeout_s: _builtins.float
     """Seconds until the wait ends, at most a year; a canary's pauses are added. Absent: 300 s, which
-    do not pass while a task has yet to listen on its port.
+    do not pass for up to 15 minutes while a task has yet to listen on its port.
     """
     ignores_ports: _builtins.bool
     """A service need not have its published ports: they are taken over afterwards."""
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
         """The `services` of the write's response; their own `changes` are not needed. With revision 0,
-        any revision of that service counts.
+        any revision of that service counts. At most 50,000.
         """
 
     def __init__(
