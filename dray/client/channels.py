@@ -332,7 +332,6 @@ class Channels:
             DrayError: The call was refused, or timed out.
         """
         limits, extra_s, started_s = self._limits, 0.0, 0.0
-        outdated: set[int] = set()  # the schedulers that lack the call
         if len(requests) > 1:
             size_bytes = sum(request.ByteSize() for request in requests)
             extra_s = limits.call_s + size_bytes / _ASSUMED_THROUGHPUT_BYTES_PER_S
@@ -358,12 +357,7 @@ class Channels:
                 self.fail_over()
                 raise Unavailable(f"{self._hosts[index]} has ended the upload") from None
             except grpc.aio.AioRpcError as failure:
-                error = self._handle_failure(failure, index)
-                if isinstance(error, Unimplemented):  # an upgraded one may still be starting
-                    outdated.add(index)
-                    error.retryable = len(outdated) < len(self._hosts)
-                    self.fail_over()
-                raise error from failure
+                raise self._handle_failure(failure, index) from failure
             finally:
                 call.cancel()
             if index == self._current_index:
