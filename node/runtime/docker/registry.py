@@ -149,8 +149,10 @@ class RegistryClient:
             host = urlsplit(url).netloc
             is_secure = url == _HUB_URL or await _is_secure(config, host)
             tls = await asyncio.to_thread(_build_tls_context, self._certificates / host, is_secure)
-            yield _Repository(url, reference, None if url in mirrors else credentials, tls)
-            if not is_secure and not is_hub:
+            repository = _Repository(url, reference, None if url in mirrors else credentials, tls)
+            yield repository
+            # Like the engine, it tries no plain HTTP once a registry has responded with TLS.
+            if not (is_secure or is_hub or repository.has_responded):
                 yield _Repository(f"http://{host}", reference, credentials, tls)
 
 
@@ -200,6 +202,7 @@ class _Repository:
         self._url = f"{url.rstrip('/')}/v2/{self._name}/"
         self._login, self._tls = login, tls
         self._authorization = ""
+        self.has_responded = False
 
     async def resolve(self) -> str:
         headers = (await self._request("HEAD", f"manifests/{self._target}")).headers
@@ -303,6 +306,7 @@ class _Repository:
         async with connect(address, self._tls if is_tls else None) as transport:
             fields = [(name, value) for name, value in headers.items() if value]
             response = await send_request(transport, method, target, fields, form.encode())
+            self.has_responded = True
             body = await response.read(_BODY_BYTES_MAX)
         return _Response(url, response.status, response.headers, body)
 

@@ -184,6 +184,15 @@ async def test_a_secure_registry_needs_the_engines_certificates(connect, files, 
         assert await secure.resolve(image, None) == server.digest
 
 
+async def test_an_insecure_registry_that_has_refused_with_tls_is_not_asked_without(connect, files):
+    """The login would go out in plain text, and that attempt's failure would hide the refusal."""
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(files.cert, files.key)
+    async with Registry("Basic").serve(tls) as server:
+        refused = await connect(INSECURE).resolve(f"{server.host}/web:2", LOGIN)
+    assert (refused.kind, "404" in refused.message) == (RefusalKind.IMAGE_DENIED, True)
+
+
 async def test_nothing_is_sent_where_the_engine_would_not_send_it(connect, tmp_path):
     """Not in plain text to a secure registry, past a proxy, or past the hosts of containerd."""
     async with Registry().serve() as server:
