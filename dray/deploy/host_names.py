@@ -21,15 +21,17 @@ def find_dns_problems(
     """Yield the names that do not resolve to the cluster, each with the reason.
 
     Nodes with private addresses may be reachable under other addresses, so those are not compared.
+    Nor is a private response: only the manager's network gets it, and a tenant must not learn it.
     """
     are_addresses_public = bool(machines) and all(
         ipaddress.ip_address(address).is_global for address in machines
     )
     for host, addresses in found.items():
+        public = [address for address in addresses if ipaddress.ip_address(address).is_global]
         if not addresses:
             yield host, f"{host} does not exist in DNS: point it at a node that runs a proxy"
-        elif are_addresses_public and not addresses & frozenset(machines):
-            yield host, f"{host} resolves to {min(addresses)}, which is not a node of this cluster"
+        elif are_addresses_public and public and addresses.isdisjoint(machines):
+            yield host, f"{host} resolves to {min(public)}, which is not a node of this cluster"
 
 
 def resolve_host_names(hosts: Iterable[str]) -> AddressesByHost:

@@ -95,6 +95,7 @@ def test_hostnames_that_do_not_resolve_to_the_cluster_are_reported() -> None:
         "a.com": frozenset[str](),
         "b.com": frozenset({"8.8.8.8"}),
         "c.com": frozenset({"1.1.1.1", "8.8.4.4"}),
+        "internal.com": frozenset({"10.0.0.5", "127.0.1.1"}),  # only the manager's view
     }
     assert [host for host, _ in find_dns_problems(found, {"1.1.1.1"})] == ["a.com", "b.com"]
     assert [host for host, _ in find_dns_problems(found, {"10.0.0.1", "1.1.1.1"})] == ["a.com"]
