@@ -33,6 +33,7 @@ _ENTRIES_MAX: Final = 300
 _FILE_BYTES_MAX: Final = 200_000
 _SETTINGS_MAX: Final = 1_000
 _RANGES_MAX: Final = 50  # of one setting; only a wide one can cover the cluster's
+_RANGES_BYTES_MAX: Final = _RANGES_MAX * len("255.255.255.255/32 ")
 
 
 def read_local_files(path: str) -> Iterator[tuple[str, bytes]]:
@@ -87,7 +88,7 @@ def list_untrusting_settings(settings: Iterable[DockerRanges], range_cidr: str) 
     return [
         Notice(NoticeKind.DOCKER_RANGE, setting.subject, cause=range_cidr)
         for setting in itertools.islice(settings, _SETTINGS_MAX)
-        for text in [" ".join(setting.ranges[:_RANGES_MAX]).encode()]
+        for text in [" ".join(setting.ranges[:_RANGES_MAX]).encode()[:_RANGES_BYTES_MAX]]
         if not any(map(IPv4Network(range_cidr).subnet_of, _parse_ranges(text)))
     ]
 

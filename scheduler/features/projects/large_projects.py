@@ -104,10 +104,12 @@ async def _assemble_project(first: Any, requests: AsyncIterator[Any]) -> tuple[P
     digest = hashlib.sha256(first.SerializeToString(deterministic=True))
     first.header.ParseFromString(header)
     parts = [await asyncio.to_thread(_parse_part, first.project)]
-    size_bytes = first.ByteSize()
+    size_bytes, more_count = first.ByteSize(), getattr(first, "more_count", None)
     async for request in requests:
         if request.WhichOneof("message") != "more":
             raise InvalidRequest("messages after the first must be `more`")
+        if more_count is not None and len(parts) > more_count:
+            raise InvalidRequest("the project has too many parts", context={"field": "more_count"})
         size_bytes += request.ByteSize()
         if size_bytes > PROJECT_BYTES_MAX:
             raise ResourceExhausted(
@@ -116,7 +118,7 @@ async def _assemble_project(first: Any, requests: AsyncIterator[Any]) -> tuple[P
             )
         digest.update(request.SerializeToString(deterministic=True))
         parts.append(await asyncio.to_thread(_parse_part, request.more))
-    if getattr(first, "more_count", len(parts) - 1) != len(parts) - 1:
+    if more_count not in (None, len(parts) - 1):
         raise InvalidRequest("the project is incomplete", context={"field": "more_count"})
     lists: dict[str, Any] = {
         field.name: tuple(item for part in parts for item in getattr(part, field.name))

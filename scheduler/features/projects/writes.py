@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from dray.access.identity import parse_user_name
-from dray.api.v1 import cluster_pb2, spec_pb2
+from dray.api.v1 import cluster_pb2, deploy_pb2, spec_pb2
 from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.deploy.git_commit import build_commit
@@ -202,7 +202,7 @@ class ProjectWriteHandlers(Handlers):
     ) -> HandlerResult:
         """Store the contents that are new, then the project that refers to them."""
         before = _content_refs_of(self._environment.mirror.snapshot, spec.name)
-        user, source = parse_user_name(request.header.caller), _parse_source(request)
+        user, source = parse_user_name(request.header.caller), parse_source(request)
         own = await self._contents.read_stored(spec, user)
         kept, foreign = await self._contents.read_kept(spec, user, source, own)
         known = {**own, **{(ContentKind.SECRET, key): record for key, record in kept.items()}}
@@ -516,7 +516,7 @@ def _build_apply(
         request.force_replace,
         request.is_partial,
         frozenset(request.removed),
-        source=_parse_source(request),
+        source=parse_source(request),
         orphans=frozenset(request.orphans),
         warnings=warnings,
         skip_comparison=request.skip_comparison,
@@ -555,7 +555,10 @@ def _with_data_snapshot(draft: DraftMaker, snapshot_id: str) -> DraftMaker:
     )
 
 
-def _parse_source(request: cluster_pb2.ApplyProjectRequest) -> ProjectSource | None:
+def parse_source(
+    request: cluster_pb2.ApplyProjectRequest | deploy_pb2.Submission,
+) -> ProjectSource | None:
+    """Return a request's source within its limits, if it has one."""
     if not request.HasField("source"):
         return None
     source = from_proto(request.source, ProjectSource, name="source")

@@ -12,15 +12,17 @@ from dray.client import Write
 from dray.client.channels import Channels
 from dray.client.deploy import Written, submit
 from dray.errors import InvalidRequest, Unavailable, Unimplemented
-from dray.model import ProjectSource
+from dray.model import GitCommit, ProjectSource
 from dray.scheduler.features.projects.pipeline import handlers
 from dray.scheduler.features.projects.pipeline.advice import Advisor
 from dray.scheduler.features.projects.writes import ProjectWriteHandlers
+from dray.scheduler.nodes.relays import RELAY_TENANT
 from dray.scheduler.store.core.keys import project_key
 from dray.scheduler.store.interface import Delete
 from dray.views import ChangeKind, ClientStep, DeployNeed, EarlierFiles, FileFacts, Submission
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, project_of, with_nodes
+from tests.contract.client.tenants import two_tenants
 from tests.lab.wait import until
 from tests.support.builders import a_service
 
@@ -184,6 +186,36 @@ async def test_a_project_is_submitted_in_parts(monkeypatch):
             assert (len(written.response.services), written.result.is_first) == (3, True)
 
 
+async def test_a_large_project_that_waits_does_not_hold_up_that_of_another_user(monkeypatch):
+    """Its pulls could take half an hour."""
+    monkeypatch.setattr("dray.client.large.MESSAGE_BYTES_MAX", 0)
+    monkeypatch.setattr("dray.client.large.PROJECT_CHUNK_BYTES", 1)
+    project, outcomes = project_of(a_service("one"), a_service("two")), []
+    async with two_tenants() as (made, log_in), made.client(tls=log_in("shop-team")) as client:
+
+        async def deploy_other():
+            async with made.client(tls=log_in("root")) as other:
+                outcomes.append(await deploy(other, replace(project, name="other")))
+
+        interrupt_next(monkeypatch, Advisor, "check_nodes", deploy_other)
+        await deploy(client, project, steps=(ClientStep.UPLOAD,))
+    assert [type(outcome) for outcome in outcomes] == [Written]
+
+
+async def test_a_tenants_lookups_count_against_its_share_of_the_relays(monkeypatch):
+    """Also in a call without a stream."""
+    async with two_tenants() as (made, log_in), made.client(tls=log_in("shop-team")) as client:
+        open_relay, owners = made.first.relays.open, set()
+
+        def record_owner(node_id, request):
+            owners.update([RELAY_TENANT.get()] if request.project_images else ())
+            return open_relay(node_id, request)
+
+        monkeypatch.setattr(made.first.relays, "open", record_owner)
+        await client.apply_project(project_of(a_service("new", image="new:1")), is_partial=True)
+    assert owners == {"shop-team"}
+
+
 @pytest.mark.parametrize("old_count", [1, 2])
 async def test_schedulers_of_an_earlier_release_are_skipped(old_count, monkeypatch):
     """The upgraded one is still starting. If there is none, the error says how to go on."""
@@ -212,7 +244,18 @@ async def test_schedulers_of_an_earlier_release_are_skipped(old_count, monkeypat
                 await deploy(client)
 
 
-@pytest.mark.parametrize("fields", [{"wait_s": -1.0}, {"wait_s": 1e9}, {"run": "absent"}])
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"wait_s": -1.0},
+        {"wait_s": 1e9},
+        {"run": "absent"},
+        {"files": FileFacts(declared_secrets=("key",) * 20_001)},
+        # Neither reaches the write, since the client is to upload first.
+        {"source": ProjectSource(("compose.yaml",) * 1_000), "steps": (ClientStep.UPLOAD,)},
+        {"source": ProjectSource(commit=GitCommit("no id", "")), "steps": (ClientStep.UPLOAD,)},
+    ],
+)
 async def test_an_invalid_submission_is_refused(fields):
     """Nothing is stored."""
     async with cluster() as made, made.client() as client:

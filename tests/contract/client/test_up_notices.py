@@ -172,9 +172,9 @@ async def test_a_database_that_only_its_node_recognizes_is_reported_once(tmp_pat
 
 async def test_without_stored_digests_the_deployed_project_tells_what_is_new(tmp_path, monkeypatch):
     """An earlier release stored none, so what the project cannot tell is repeated."""
-    parse = writes._parse_source
+    parse = writes.parse_source
     monkeypatch.setattr(
-        writes, "_parse_source", lambda request: replace(parse(request), notice_digests=b"")
+        writes, "parse_source", lambda request: replace(parse(request), notice_digests=b"")
     )
     async with cluster() as made:
         await add_nodes(made)

@@ -14,9 +14,11 @@ from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
 from dray.errors import DrayError
 from dray.model import VolumeSpec
 from dray.scheduler.access.core.permissions import Caller, Right
+from dray.scheduler.access.core.policy.enforcement import find_tenant
 from dray.scheduler.application.feature import Application
 from dray.scheduler.application.rpc import Routing, Rpc, list_rpcs
 from dray.scheduler.commands.writer import LEADER_QUERY_TIMEOUT_S
+from dray.scheduler.nodes.relays import RELAY_TENANT
 from dray.scheduler.state.core.lookup import find_project, project_spec
 
 
@@ -81,6 +83,9 @@ class SchedulerCalls:
     async def stream[V](self, request: Any, view: type[V]) -> AsyncGenerator[V]:
         """Make a call that the leader answers with a stream."""
         rpc, handler = self._find_handler(request)
+        snapshot = self.app.environment.mirror.snapshot
+        if tenant := find_tenant(snapshot, parse_user_name(self.header.caller)):
+            RELAY_TENANT.set(tenant.name)  # its share of the relays holds in a unary call too
         leader = self.app.environment.remote_leader()
         peers = self.app.peers
         responses = peers.stream_from_leader(rpc.method, request, leader) if leader else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import weakref
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, Final
 
@@ -24,14 +25,14 @@ from dray.scheduler.features.projects.core.secrets import restart_users
 from dray.scheduler.features.projects.large_projects import receive_project, split_message
 from dray.scheduler.features.projects.pipeline import pipeline
 from dray.scheduler.features.projects.pipeline.pipeline import DeployCall, Deployed
-from dray.scheduler.features.projects.writes import ApplyDrafter
+from dray.scheduler.features.projects.writes import ApplyDrafter, parse_source
 from dray.scheduler.state.environment import HandlerResult
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import ChangeKind, DeployNeed, DeployNotice, ImageProgress, LocalBuild, Submission
 
 HEARTBEAT_INTERVAL_S: Final = 2.0  # a client gives up on a scheduler that is silent for 10 s
 _WAIT_S_MAX: Final = 7 * 86_400.0
-_BUILDS_MAX: Final = 10_000
+_LIST_ITEMS_MAX: Final = 20_000  # of each list in a submission; twice the services of a project
 _PLATFORMS_CHARS_MAX: Final = 1_024
 _PROGRESS_BACKLOG_MAX: Final = 16  # beyond it a slow client misses progress, but nothing else
 
@@ -43,11 +44,15 @@ def format_warning(notice: DeployNotice, position: str = "") -> str:
 
 
 class DeployHandlers(Handlers):
-    """One scheduler's handlers. It takes one project in parts at a time, to bound its memory."""
+    """One scheduler's handlers.
+
+    To bound its memory, it receives one project in parts at a time, and holds one for each caller.
+    """
 
     def __init__(self, app: Application) -> None:
         super().__init__(app)
         self._upload_lock = asyncio.Lock()
+        self._locks_by_caller = weakref.WeakValueDictionary[str, asyncio.Lock]()
 
     @Rpc("Deploy", Right.DEPLOY, reads_all_requests=True)
     async def deploy(self, opened: Any, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
@@ -61,9 +66,12 @@ class DeployHandlers(Handlers):
             if progress.is_finished or progress.summary or queue.qsize() < _PROGRESS_BACKLOG_MAX:
                 send(progress=to_proto(progress, deploy_pb2.ImageProgress))
 
-        async with self._upload_lock if opened.more_count else contextlib.nullcontext():
-            project, digest = await receive_project(opened, requests)
-            submission = _parse_submission(opened, project)
+        # A pull or a migration can take hours, for which other users must not wait.
+        own_lock = self._locks_by_caller.setdefault(opened.header.caller, asyncio.Lock())
+        async with own_lock if opened.more_count else contextlib.nullcontext():
+            async with self._upload_lock if opened.more_count else contextlib.nullcontext():
+                project, digest = await receive_project(opened, requests)
+            submission = await asyncio.to_thread(_parse_submission, opened, project)
             call = DeployCall(
                 cluster_pb2.ApplyProjectRequest(
                     header=opened.header,
@@ -97,10 +105,11 @@ class DeployHandlers(Handlers):
             return
         response = outcome.result.build_response(self._environment)
         if not submission.run:  # a run waits for the services that are left alone, too
+            orphans = set(outcome.orphans)
             shown = tuple(
                 change
                 for change in response.services
-                if change.kind is not ChangeKind.KEPT or change.service in outcome.orphans
+                if change.kind is not ChangeKind.KEPT or change.service in orphans
             )
             response = dataclasses.replace(response, services=shown)
         for part in split_message(to_proto(response, cluster_pb2.ApplyProjectResponse)):
@@ -152,24 +161,33 @@ class DeployHandlers(Handlers):
 
 def _parse_submission(opened: Any, project: ProjectSpec) -> Submission:
     check_project_name(project.name)
+    _check_list_lengths(opened.submission, "submission")
     refuse_unknown_fields(opened.submission, name="submission")
     submission = from_proto(opened.submission, Submission, name="submission")
+    # A plan compares the source, and stores its commit with images, before a write checks it.
+    submission = dataclasses.replace(submission, source=parse_source(opened.submission))
     times_s = (submission.wait_s, submission.images.pull_timeout_s)
     if not all(0 <= time_s <= _WAIT_S_MAX for time_s in times_s):
         raise InvalidRequest("a timeout is from 0 to a week", context={"field": "submission"})
     if submission.images.pull not in ("", "always", "missing", "never"):
         raise InvalidRequest("pull must be always, missing, never or empty")
-    builds = submission.images.builds
-    if len(builds) > _BUILDS_MAX or not all(map(_is_valid_build, builds)):
-        raise InvalidRequest(
-            f"a project has at most {_BUILDS_MAX} builds, each with valid names",
-            context={"field": "submission.images"},
-        )
+    if not all(map(_is_valid_build, submission.images.builds)):
+        raise InvalidRequest("a build has an invalid name", context={"field": "submission.images"})
     if submission.run and all(spec.name != submission.run for spec in project.services):
         raise InvalidRequest(
             "the project lacks the service to run", context={"field": "submission"}
         )
     return submission
+
+
+def _check_list_lengths(message: Any, path: str) -> None:
+    for field, value in message.ListFields():
+        name = f"{path}.{field.name}"
+        if field.is_repeated and len(value) > _LIST_ITEMS_MAX:
+            text = f"{name} has {len(value)} items; the limit is {_LIST_ITEMS_MAX}"
+            raise InvalidRequest(text, context={"field": name})
+        if field.message_type is not None and not field.is_repeated:
+            _check_list_lengths(value, name)
 
 
 def _is_valid_build(build: LocalBuild) -> bool:

@@ -129,7 +129,7 @@ class ImageStep:
             self._is_dry_run,
         )
         findings = start_findings(self._nodes, self._list_preferred_nodes())
-        is_large = len(project.services) > INLINE_SERVICES_MAX
+        is_large = max(len(project.services), len(builds)) > INLINE_SERVICES_MAX
         rule = partial(choose_images, context, findings)
         choice = await self._images.decide(rule, findings, is_large=is_large)
         if findings.in_registries and not (findings.platforms or self._is_hasty):

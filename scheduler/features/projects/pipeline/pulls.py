@@ -65,8 +65,9 @@ class PullHandlers(Handlers):
         self, request: Any, send: Callable[[PullImagesResponse], None]
     ) -> Sequence[PullResult]:
         project, snapshot = check_project_name(request.project), self._environment.mirror.snapshot
-        services = [from_proto(spec, ServiceSpec, name="services") for spec in request.services]
-        options = from_proto(request.options, PullOptions, name="options")
+        parsed = (from_proto(spec, ServiceSpec, name="services") for spec in request.services)
+        services = await asyncio.to_thread(list, parsed)
+        options = await asyncio.to_thread(from_proto, request.options, PullOptions, name="options")
         calls = SchedulerCalls(self._app, request.header)
         images = open_node_images(calls, project, request.registry_credentials)
         nodes = (await calls.list_nodes()).nodes
