@@ -19,7 +19,6 @@ from dray.scheduler.application.feature import Application
 from dray.scheduler.application.rpc import Routing, Rpc, list_rpcs
 from dray.scheduler.commands.writer import LEADER_QUERY_TIMEOUT_S
 from dray.scheduler.nodes.relays import RELAY_TENANT
-from dray.scheduler.state.core.lookup import find_project, project_spec
 
 
 def _index_handlers(app: Application) -> dict[str, tuple[Rpc, Callable[..., Any]]]:
@@ -117,12 +116,6 @@ class SchedulerCalls:
         request.header.CopyFrom(self.header)
         method = request.DESCRIPTOR.name.removesuffix("Request").removesuffix("Open")
         return self.app.get(_index_handlers)[method]
-
-    async def get_project(self, project: str, **_options: bool) -> views.GetProjectResponse:
-        """Return a project's spec."""
-        snapshot = self.app.environment.mirror.snapshot
-        find_project(snapshot, project)
-        return views.GetProjectResponse(spec=project_spec(snapshot, project))
 
     async def list_nodes(self, *, is_advice: bool = False) -> views.ListNodesResponse:
         """Return all nodes."""

@@ -67,10 +67,6 @@ class NoticeLog:
         label = "note" if text.startswith("note: ") else "warning"
         self._emit(DeployNotice(text.removeprefix("note: "), label, field=field))
 
-    def is_new(self, notice: Notice) -> bool:
-        """Return whether the project's last deployment did not have a notice."""
-        return notice.digest not in self._stored
-
     def count_hidden(self) -> int:
         """Return how many more lines `--notes` would print."""
         return len(group_notices(item for item in self._notices if not self._is_shown(item)))
