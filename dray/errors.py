@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
+from functools import cached_property
 from types import MappingProxyType
 
 __all__ = [
@@ -119,13 +120,13 @@ class UsageError(InvalidRequest):
 
 
 class InvalidCompose(InvalidRequest):
-    """Compose files have errors, or a secret of theirs is unavailable. Nothing was changed.
+    """Compose files have errors, or a secret of theirs is unavailable. Nothing was changed."""
 
-    Attributes:
-        problems: Each problem, with its file and line.
-    """
-
-    problems: tuple[str, ...] = ()
+    @cached_property
+    def problems(self) -> tuple[str, ...]:
+        """Each problem, with its file and line. A scheduler sends them in the context."""
+        listed = (text for key, text in self.context.items() if key.startswith("problem."))
+        return tuple(listed) or (self.message,)
 
 
 class DeployFailed(DrayError):

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.base.arguments import add_actions, add_compose_flags, select_files
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
-from dray.errors import FailedPrecondition, InvalidCompose, UsageError
+from dray.errors import FailedPrecondition, UsageError
 
 if TYPE_CHECKING:
     from dray.host.export.project import Checkout
@@ -85,7 +85,7 @@ def _load_checkout(args: argparse.Namespace, context: Context) -> Checkout:
     from dray.compose import Rejected, load
     from dray.compose.mounts.local_mounts import LocalMountSources
     from dray.compose.types import SecretScope
-    from dray.deploy.files import build_load_request
+    from dray.deploy.files import build_compose_error, build_load_request
     from dray.deploy.local_files import read_mount_source
     from dray.files import DiskFiles
     from dray.host.export.project import Checkout
@@ -96,7 +96,7 @@ def _load_checkout(args: argparse.Namespace, context: Context) -> Checkout:
     request = replace(request, secret_scope=SecretScope.INTERPOLATION, allow_ignored=True)
     loaded = load(request, files, sources)
     if isinstance(loaded, Rejected):
-        raise InvalidCompose("\n".join(map(str, loaded.problems)))
+        raise build_compose_error(loaded.problems)
     directory = request.project_directory or os.path.dirname(request.files[0])
     local = LocalMountSources(directory, read_mount_source, loaded.local_sources)
     mounts = (mount for spec in loaded.project.services for mount in spec.task.container.mounts)

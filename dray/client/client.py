@@ -30,7 +30,7 @@ from dray.client.volumes import VolumeCalls
 from dray.client.waits import WaitCalls
 from dray.client.web import WebCalls
 from dray.convert import PAGE_ITEMS_MAX, to_proto
-from dray.errors import InvalidCompose, ResourceExhausted
+from dray.errors import ResourceExhausted
 from dray.names import TaskId, id_bytes
 
 if TYPE_CHECKING:
@@ -474,14 +474,9 @@ class Client(
             request.variables.add(key=key, value=value)
         for registry, auth in sorted((registry_credentials or {}).items()):
             request.registry_credentials.add(registry=registry, auth=auth)
-        try:
-            return await self._call_write(
-                request, write, views.ApplyComposeResponse, extra_s=_COMPOSE_EXTRA_TIMEOUT_S
-            )
-        except InvalidCompose as error:
-            listed = (text for key, text in error.context.items() if key.startswith("problem."))
-            error.problems = tuple(listed) or (error.message,)
-            raise
+        return await self._call_write(
+            request, write, views.ApplyComposeResponse, extra_s=_COMPOSE_EXTRA_TIMEOUT_S
+        )
 
     async def get_project(
         self, project: str, *, with_environment: bool = True, with_secret_times: bool = False

@@ -11,7 +11,7 @@ from dray import views
 from dray.api.v1 import cluster_pb2, deploy_pb2, spec_pb2
 from dray.client.large import split_into_apply_requests
 from dray.convert import from_proto, to_proto
-from dray.errors import InvalidCompose, Unimplemented
+from dray.errors import Unimplemented
 
 if TYPE_CHECKING:
     from dray.client import Client, Write
@@ -65,12 +65,7 @@ async def submit(
             case "waiting":
                 on_event(reply.waiting)
 
-    try:
-        replies = await _call_any_scheduler(client, requests, receive)
-    except InvalidCompose as error:
-        listed = (text for key, text in error.context.items() if key.startswith("problem."))
-        error.problems = tuple(listed) or (error.message,)
-        raise
+    replies = await _call_any_scheduler(client, requests, receive)
     if replies[-1].HasField("need"):
         return from_proto(replies[-1].need, views.DeployNeed)
     merged = cluster_pb2.ApplyProjectResponse()

@@ -16,18 +16,18 @@ from dray.addresses import is_loopback
 from dray.client import Client, Write
 from dray.client.deploy import DeployEvent, Written, submit
 from dray.cluster.notices import Importance, Notice, format_notices
-from dray.compose import Loaded, Position, Problem, Rejected, load
+from dray.compose import Loaded, Position, Rejected, load
 from dray.compose.canonical.implied import normalise_project_name
 from dray.compose.parse.tree import mark_at
 from dray.compose.stored_secrets import list_other_refusals
 from dray.compose.variables import is_enabled
 from dray.deploy.container_notes import list_local_notices
-from dray.deploy.files import FileSelection, build_load_request
+from dray.deploy.files import FileSelection, build_compose_error, build_load_request
 from dray.deploy.options import DEFAULT_TIMEOUT_S, DeployOptions, DeployOutput
 from dray.deploy.source import build_source, read_earlier_files
 from dray.deploy.submission import describe_files, list_file_notices, read_host
 from dray.deploy.trusted_ranges import find_docker_ranges, read_mounted_files
-from dray.errors import DrayError, InvalidCompose, NotFound, RevisionConflict, UsageError
+from dray.errors import DrayError, NotFound, RevisionConflict, UsageError
 from dray.files import DiskFiles
 from dray.images import registry_of
 from dray.model import MountKind, ProjectSpec, ServiceModeKind
@@ -103,11 +103,11 @@ class Deployment:
         request = dataclasses.replace(request, services=tuple(options.services), is_partial=True)
         loaded = load(request, files, sources)
         if isinstance(loaded, Rejected):
-            raise _build_compose_error(loaded.problems)
+            raise build_compose_error(loaded.problems)
         self.loaded = loaded
         if list_other_refusals(loaded):
             self.report_file_notices()  # an unset variable may be the cause
-            raise _build_compose_error(loaded.refusals)
+            raise build_compose_error(loaded.refusals)
         if loaded.builds:
             builds = link_builds(loaded.builds)
             self.loaded = dataclasses.replace(loaded, builds=builds)
@@ -215,7 +215,7 @@ class Deployment:
                 kept_sources=self._kept_sources,
             )
             if resolved.refusals:
-                raise _build_compose_error(resolved.refusals)
+                raise build_compose_error(resolved.refusals)
             sources = LocalMountSources(self.directory, read_mount_source, resolved.local_sources)
             mounted = read_mounted_files(written, sources)
             self.loaded = dataclasses.replace(self.loaded, project=resolved.project)
@@ -400,12 +400,6 @@ class _EventPrinter:
         if self._display is not None:
             self._display.__exit__()
             self._display = None
-
-
-def _build_compose_error(problems: Sequence[Problem]) -> InvalidCompose:
-    error = InvalidCompose("\n".join(map(str, problems)))
-    error.problems = tuple(map(str, problems))
-    return error
 
 
 def _format_position(loaded: Loaded, field: str) -> str:

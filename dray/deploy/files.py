@@ -15,7 +15,7 @@ from typing import Final
 from dray.compose import FileSystem, LoadRequest, Problem, SecretResolver
 from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, EnvFileError, parse_env_file
 from dray.compose.variables import PROCESS_VARIABLES, is_enabled
-from dray.errors import UsageError
+from dray.errors import InvalidCompose, UsageError
 from dray.files import STANDARD_INPUT, DiskFiles
 from dray.model import string_map
 
@@ -45,6 +45,13 @@ class FileSelection:
     env_files: Sequence[str] = ()
     profiles: Sequence[str] = ()
     allow_ignored: bool = False
+
+
+def build_compose_error(problems: Sequence[Problem]) -> InvalidCompose:
+    """Return the error for the problems of a project's files."""
+    error = InvalidCompose("\n".join(map(str, problems)))
+    error.problems = tuple(map(str, problems))
+    return error
 
 
 def build_load_request(

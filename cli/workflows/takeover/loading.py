@@ -9,11 +9,11 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from dray.access.secret_sources import SecretSources
-from dray.compose import FileSystem, Loaded, LoadRequest, Problem, Rejected, load
+from dray.compose import FileSystem, Loaded, LoadRequest, Rejected, load
 from dray.compose.types import SecretScope
-from dray.deploy.files import FileSelection, build_load_request
+from dray.deploy.files import FileSelection, build_compose_error, build_load_request
 from dray.deploy.source import build_source
-from dray.errors import FailedPrecondition, InvalidCompose, NotFound
+from dray.errors import FailedPrecondition, NotFound
 from dray.files import DiskFiles
 from dray.views.text import join_truncated
 
@@ -105,11 +105,6 @@ class ProjectFiles:
         if isinstance(loaded, Rejected):
             raise build_compose_error(loaded.problems)
         return loaded
-
-
-def build_compose_error(problems: Sequence[Problem]) -> InvalidCompose:
-    """Return the error for the problems of a project's files."""
-    return InvalidCompose("\n".join(map(str, problems)))
 
 
 async def find_project(client: Client, name: str, node: str) -> ComposeProject:
