@@ -9,7 +9,10 @@ import pytest
 
 from dray.errors import Unavailable
 from dray.images import imported_reference
-from dray.model import GitCommit, NodeCondition
+from dray.model import GitCommit, NodeCondition, ServiceKey
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import service_key
+from dray.scheduler.store.interface import Put
 from dray.views import RunOptions
 from tests.contract.client.image_world import Engine, in_world, open_world
 from tests.contract.client.rig import project_of
@@ -345,6 +348,26 @@ async def test_a_running_build_is_adopted_and_kept_for_a_rollback(world, is_rebu
     assert world.find_record().revision == 1 + is_rebuilt
     world.build(world.nodes[1], "app", "three")
     assert (await world.up(), world.keeps_tasks(1)) == (["three"] * 2, False)
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+@in_world
+async def test_a_content_that_an_older_scheduler_has_dropped_is_restored(world, is_rebuilt):
+    """It has written the service between a rollback and the next upgrade. n2's tag is stale."""
+    world.build(world.nodes[2], "app", "stale")
+    world.build(world.nodes[1], "app", "one")
+    await world.write(web=LOCAL)
+    await world.up()
+    record = world.find_record()
+    kept = record.local_image_names[0]
+    world.nodes[2].add(kept, replace(world.nodes[1].find(kept)))
+    record = replace(record, spec=replace(record.spec, image_content=""))
+    await world.made.write(Put(service_key(ServiceKey("shop", "web")), encode(record)))
+    await world.start({1: kept, 2: kept})
+    if is_rebuilt:
+        world.build(world.nodes[1], "app", "two")
+    assert await world.up() == ["two" if is_rebuilt else "one"]
+    assert world.keeps_tasks(1) is not is_rebuilt
 
 
 # --- builds ---

@@ -317,6 +317,7 @@ class _NameChoice:
                 return self._adopt_running_images()
         new = self._pull() if self._is_pull_due() else None
         new = new or self._adopt_running_images()
+        is_known |= self._table.find_meaning(self._tag) in self._images.values()
         return new or (self._find_newer_on_nodes() if is_known and build is None else None)
 
     def _move(self, image: TagPin) -> None:
@@ -728,7 +729,9 @@ class _NameChoice:
             moved = [
                 n for n, image in running if _get_content(tags.get(n, image)) != _get_content(image)
             ]
-            if not running and meaning and meaning.content and not meaning.reference:
+            # An older scheduler drops a revision's content, but the table may still have it.
+            content = meaning.content if meaning and not meaning.reference else ""
+            if content and all(_get_content(image) == content for _, image in running):
                 image: TagPin | None = meaning
             elif digest := self._confirm_shared_digest(in_use):
                 image = TagPin(self._tag, ImagePin(digest, self._now_unix_s))
