@@ -45,6 +45,7 @@ class PullHandlers(Handlers):
     @Rpc("PullImages", Right.DEPLOY, Routing.LEADER)
     async def pull_images(self, request: Any) -> AsyncIterator[Any]:
         """Stream the progress of the pulls, and then a result for each service."""
+        check_project_name(request.project)
         if max(len(request.services), len(request.options.builds)) > _SERVICES_MAX:
             raise InvalidRequest(f"a pull has at most {_SERVICES_MAX} services")
         queue: asyncio.Queue[PullImagesResponse | None] = asyncio.Queue()
@@ -64,7 +65,7 @@ class PullHandlers(Handlers):
     async def _pull(
         self, request: Any, send: Callable[[PullImagesResponse], None]
     ) -> Sequence[PullResult]:
-        project, snapshot = check_project_name(request.project), self._environment.mirror.snapshot
+        project, snapshot = request.project, self._environment.mirror.snapshot
         parsed = (from_proto(spec, ServiceSpec, name="services") for spec in request.services)
         services = await asyncio.to_thread(list, parsed)
         options = await asyncio.to_thread(from_proto, request.options, PullOptions, name="options")
