@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from dray.api.v1 import cluster_pb2
 from dray.client import Write
 from dray.client.channels import Channels
 from dray.client.deploy import Written, submit
@@ -184,6 +185,15 @@ async def test_a_project_is_submitted_in_parts(monkeypatch):
                 client, project, Submission(), write, credentials={}, on_event=lambda _: None
             )
             assert (len(written.response.services), written.result.is_first) == (3, True)
+
+
+async def test_a_part_that_was_not_announced_is_refused_at_once():
+    """Without `more_count`, a project is not received in turn with the other large ones."""
+    async with cluster() as made, made.client() as client:
+        opened = cluster_pb2.DeployOpen(header=client.header(), project={"name": "shop"})
+        requests = [cluster_pb2.DeployRequest(open=opened), cluster_pb2.DeployRequest(more={})]
+        with pytest.raises(InvalidRequest, match="too many parts"):
+            await client.channels.exchange("Deploy", requests, cluster_pb2.DeployResponse)
 
 
 async def test_a_large_project_that_waits_does_not_hold_up_that_of_another_user(monkeypatch):
