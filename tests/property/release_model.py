@@ -23,10 +23,11 @@ class Content:
 
 @dataclass
 class Release:
-    """The content of each service, and what became of it."""
+    """The content of each service, the project's configs, and what became of them."""
 
     number: int
     contents: dict[str, Content]
+    configs: dict[str, bytes]
     has_served: bool = False
     is_reverted: bool = False
 
@@ -64,9 +65,9 @@ class Model:
         if built_at > self._chosen_at[tag] and is_wanted:
             self.pull(tag, image)
 
-    def deploy(self, files):
-        """Deploy some services, each with its files."""
-        self._store({name: Content(self.next_images[name], files[name]) for name in files})
+    def deploy(self, files, configs):
+        """Deploy some services, each with its files; `configs` are those that are not private."""
+        self._store({name: Content(self.next_images[name], files[name]) for name in files}, configs)
 
     def settle(self):
         """Let the updates end; a broken one is rolled back."""
@@ -79,27 +80,31 @@ class Model:
 
     def revert_project(self, target):
         """Return all services to a release."""
-        if target.contents != self.contents:
-            self._return_to(target, target.contents, lambda _: True)
+        old = self.contents
+        if (target.contents, target.configs) != (old, self.releases[-1].configs):
+            for release in self._list_later(target):
+                release.is_reverted = True
+            self._store(target.contents, target.configs)
+        if target.contents != old:
             for name, content in target.contents.items():
                 self._choose_again(name, content.image)
 
-    def revert_service(self, name, target):
-        """Return one service to the content that it had in a release."""
-        content, old = target.contents[name], self.contents[name]
-        if content != old:
-            self._return_to(target, {name: content}, lambda one: one.contents[name] != content)
-        if content.image != old.image:
-            self._choose_again(name, content.image)
+    def revert_services(self, targets):
+        """Return services to the contents that they had, each in the given release."""
+        old, new = self.contents, {name: one.contents[name] for name, one in targets.items()}
+        for name in (name for name in new if new[name] != old[name]):
+            for release in self._list_later(targets[name]):
+                release.is_reverted |= release.contents[name] != new[name]
+        self._store(new, {})
+        for name in (name for name in new if new[name].image != old[name].image):
+            self._choose_again(name, new[name].image)
 
     def remove(self):
         """Remove the project. Its images are remembered."""
         self.releases, self.running = [], {}
 
-    def _return_to(self, target, contents, is_undone):
-        for release in self.releases:
-            release.is_reverted |= release.number > target.number and is_undone(release)
-        self._store(contents)
+    def _list_later(self, target):
+        return [release for release in self.releases if release.number > target.number]
 
     def _choose_again(self, name, image):
         """Let no earlier build or pull of a service's image name count."""
@@ -109,13 +114,13 @@ class Model:
             n: one.image for n, one in self.contents.items() if self.tags[n] == tag
         }
 
-    def _store(self, changed):
-        contents = self.contents | changed
+    def _store(self, contents, configs):
         if not self.releases:
-            self.releases = [Release(1, contents)]
-        elif contents != self.contents:
-            *earlier, last = self.releases
-            ended = replace(last, has_served=last.contents == self.running)
-            self.releases = [*earlier, ended, Release(last.number + 1, contents)]
+            self.releases = [Release(1, contents, configs)]
+            return
+        *earlier, last = self.releases
+        new = Release(last.number + 1, last.contents | contents, last.configs | configs)
+        if (new.contents, new.configs) != (last.contents, last.configs):
+            self.releases = [*earlier, replace(last, has_served=last.contents == self.running), new]
             target, old = self.choose_revert_release(), self.releases[:-RELEASES_KEPT]
             self.releases = [one for one in self.releases if one is target or one not in old]

@@ -254,7 +254,8 @@ class Site:
             if tag in self.tags.values():
                 model.use_builds(tag, up.names, places)
         files = {name: tuple((key, up.files[key]) for key in MOUNTED[name]) for name in up.names}
-        model.deploy(files)
+        configs = {key: up.files[key] for name in up.names for key in MOUNTED[name] if key != "key"}
+        model.deploy(files, configs)
         model.replicas |= dict.fromkeys(up.names, REPLICAS)
         self.awaited = response, {name: model.contents[name] for name in up.names}
         self.check_store()
@@ -383,7 +384,7 @@ class Site:
         assert reply.to_revision in good
         if number is None:
             await self.check_repetition(self.client.revert_service("shop", name))
-        self.model.revert_service(name, origins[reply.to_revision])
+        self.model.revert_services({name: origins[reply.to_revision]})
 
     async def check_repetition(self, revert):
         """Check that a revert which follows another changes nothing."""
@@ -401,12 +402,20 @@ class Site:
         await self.client.scale_services("shop", {name: self.model.replicas[name]})
 
     async def do_restart(self, name):
-        """Restart a service. After a rollback, that is a revert to what runs."""
+        """Restart a service's containers."""
         await self.client.restart_services("shop", [name])
-        if self.model.contents[name].is_broken:
-            self.model.revert_service(
-                name, self.origins[name][self.list_containers(name)[0].revision]
-            )
+        self.expect_restart([name])
+
+    def expect_restart(self, names):
+        """Tell the model of a restart. After a rollback, that is a return to what runs."""
+        revisions = {name: self.list_containers(name)[0].revision for name in names}
+        self.model.revert_services(
+            {
+                name: self.origins[name][revisions[name]]
+                for name in names
+                if self.model.contents[name].is_broken
+            }
+        )
 
     async def do_stop_and_start(self, name):
         """Stop a service, and start it again."""
@@ -419,6 +428,7 @@ class Site:
         """Give the declared secret a new value."""
         self.password = self.make_word().encode()
         await self.client.set_secret("shop", "pw", self.password)
+        self.expect_restart(SERVICES)
 
     async def do_down(self, _):
         """Remove the project, and deploy it again."""

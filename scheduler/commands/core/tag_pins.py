@@ -12,7 +12,8 @@ from dray.images import full_name, is_digest, is_reference
 from dray.model import ImagePin, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
-from dray.scheduler.commands.core.image_table import ImageTable
+from dray.scheduler.commands.core.image_table import ImageTable, is_same_image, read_image
+from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.image_records import TagPinsRecord
 from dray.scheduler.store.core.keys import project_key, tag_pins_key
@@ -55,7 +56,7 @@ def follow_service_changes(
     """
     tags = ImageTable(snapshot, project, call.tag_pins)
     records = [record for record in changed.values() if record is not None]
-    reverted = {record.spec.name for record in records if record.reverted_from}
+    reverted = {record.spec.name for record in records if _is_return(snapshot, tags, record)}
     for key, record in changed.items():
         if record is None and (old := snapshot.services.get(key)) is not None:
             tags.record_removal(old.spec)
@@ -70,6 +71,22 @@ def follow_service_changes(
     has_new_images = is_chosen and tags.has_moved_idle_names(snapshot.tag_pins.get(project, ()))
     writes = _build_writes(snapshot, project, tags)
     return dataclasses.replace(writes, has_new_images=has_new_images)
+
+
+def _is_return(snapshot: Snapshot, tags: ImageTable, record: ServiceRecord) -> bool:
+    """Return whether a revision goes back to an image, rather than taking a build or a pull.
+
+    Besides a revert, that is a write of a rolled-back service as it runs, as for a new secret.
+    """
+    key = ServiceKey(record.project, record.spec.name)
+    if record.reverted_from or (old := snapshot.services.get(key)) is None:
+        return bool(record.reverted_from)
+    number = target_revision(old, snapshot.rollouts.get(key))
+    if number == old.revision or (running := snapshot.service_revision(key, number)) is None:
+        return False
+    image = read_image(record.spec)
+    is_expected = is_same_image(image, tags.find_next_image(record.spec))
+    return is_same_image(image, read_image(running.spec)) and not is_expected
 
 
 def set_tag_pins(

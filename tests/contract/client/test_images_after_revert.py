@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
+
 import pytest
 
 from dray.cli.workflows.run import session
 from dray.names import pre_start_name
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import rollout_key
+from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.interface import Put
+from dray.views import RolloutState
 from tests.contract.client.commands import run_command
 from tests.contract.client.image_world import in_world, open_world
+from tests.support.builders import a_key
 
 TAG = "example.com/app:latest"
 PROJECT, SERVICE = ("-p", "shop"), ("shop/web",)
@@ -98,6 +107,23 @@ async def test_a_reverted_image_does_not_reach_a_service_that_it_waited_for(worl
     await deploy_both(world, origin, "web")
     await revert(world, *form)
     assert await world.up() == ["good", "good"]
+
+
+@EACH_ORIGIN
+@in_world
+async def test_a_new_secret_after_a_rollback_gives_no_other_service_the_older_image(world, origin):
+    """It deploys `web` as that runs, which is neither a build nor a pull."""
+    web, other = SERVICES[origin]
+    project = {"name": "shop", "secrets": {"pw": {"file": "pw"}}}
+    project["services"] = {"web": web | {"secrets": ["pw"]}, "worker": other}
+    await asyncio.to_thread(world.file.write_text, json.dumps(project))
+    await asyncio.to_thread(world.file.with_name("pw").write_text, "one")
+    await deploy_both(world, origin)
+    verdict = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, 1, 2)
+    await world.made.write(Put(rollout_key(a_key("web")), encode(verdict)))
+    await world.client.set_secret("shop", "pw", b"two")
+    assert world.list_words() == ["good", "bad"]
+    assert await world.up() == ["good", "bad"]
 
 
 @in_world
