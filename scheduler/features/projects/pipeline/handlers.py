@@ -32,7 +32,6 @@ from dray.views import ChangeKind, DeployNeed, DeployNotice, ImageProgress, Loca
 
 HEARTBEAT_INTERVAL_S: Final = 2.0  # a client gives up on a scheduler that is silent for 10 s
 _WAIT_S_MAX: Final = 7 * 86_400.0
-_LIST_ITEMS_MAX: Final = 20_000  # of each list in a submission; twice the services of a project
 _PLATFORMS_CHARS_MAX: Final = 1_024
 _PROGRESS_BACKLOG_MAX: Final = 16  # beyond it a slow client misses progress, but nothing else
 
@@ -161,7 +160,6 @@ class DeployHandlers(Handlers):
 
 def _parse_submission(opened: Any, project: ProjectSpec) -> Submission:
     check_project_name(project.name)
-    _check_list_lengths(opened.submission, "submission")
     refuse_unknown_fields(opened.submission, name="submission")
     submission = from_proto(opened.submission, Submission, name="submission")
     # A plan compares the source, and stores its commit with images, before a write checks it.
@@ -178,16 +176,6 @@ def _parse_submission(opened: Any, project: ProjectSpec) -> Submission:
             "the project lacks the service to run", context={"field": "submission"}
         )
     return submission
-
-
-def _check_list_lengths(message: Any, path: str) -> None:
-    for field, value in message.ListFields():
-        name = f"{path}.{field.name}"
-        if field.is_repeated and len(value) > _LIST_ITEMS_MAX:
-            text = f"{name} has {len(value)} items; the limit is {_LIST_ITEMS_MAX}"
-            raise InvalidRequest(text, context={"field": name})
-        if field.message_type is not None and not field.is_repeated:
-            _check_list_lengths(value, name)
 
 
 def _is_valid_build(build: LocalBuild) -> bool:
