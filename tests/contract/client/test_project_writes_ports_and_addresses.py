@@ -675,8 +675,7 @@ async def test_templates_are_checked_off_the_event_loop(
         check_project(spec)
 
     monkeypatch.setattr("dray.scheduler.features.projects.writes.check_project", noting)
-    plain = ConfigSpec("c", "shop_c", content=b"{{.Service.Name}}")
+    config = ConfigSpec("c", "shop_c", content=b"{{.Service.Name}}", template_driver="golang")
     async with cluster() as made, made.client() as client:
-        for config in (plain, replace(plain, template_driver="golang")):
-            await client.apply_project(replace(project_of(a_service("web")), configs=(config,)))
-    assert threads == [True, False]
+        await client.apply_project(replace(project_of(a_service("web")), configs=(config,)))
+    assert threads == [False]

@@ -92,6 +92,9 @@ class Nodes:
         if request.inspect_data:
             yield FakeRelay([DataInventory()], request)
             return
+        if request.inspect_images:
+            yield FakeRelay([], request)
+            return
         job = request.backup
         self.jobs.append((node, job))
         self.changed.set()
