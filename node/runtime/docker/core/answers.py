@@ -87,6 +87,9 @@ def container_from_inspect(data: EngineJson) -> Container:
         container_state = ContainerState.CREATED
     is_alive = container_state in (ContainerState.RUNNING, ContainerState.PAUSED)
     health, failed_check = _parse_health(state.get("Health") or {})
+    if container_state is ContainerState.EXITED and health is Health.UNHEALTHY:
+        # The engine marks every container so when it exits, even before its first check.
+        health, failed_check = Health.STARTING, None
     labels = data["Config"].get("Labels") or {}
     return Container(
         container_id=data["Id"],

@@ -98,6 +98,15 @@ def test_health_checks_that_could_not_run_are_ignored(
     assert not found.check_failure or health is Health.UNHEALTHY
 
 
+def test_a_container_that_exits_at_once_has_not_failed_its_health_check() -> None:
+    """Otherwise its start reports a failed check, and an update fails without the exit code."""
+    health = {"Status": "unhealthy", "Log": []}
+    found = container_from_inspect(
+        inspected(Status="exited", Running=False, ExitCode=1, Health=health)
+    )
+    assert (found.exit_code, found.health, found.check_failure) == (1, Health.STARTING, "")
+
+
 def test_a_failed_check_is_reported_with_its_output() -> None:
     """Of the last one that the engine could run."""
     log = [{"ExitCode": 22, "Output": "HTTP 502\n"}, {"ExitCode": -1, "Output": AWAY}]
