@@ -335,6 +335,8 @@ class HistoryView:
             notes.append(f"reverted to {record.reverted_from}")
         if record.source_commit:
             notes.append(f"commit {format_commit(record.source_commit, with_subject=True)}")
+        if record.image_commit:
+            notes.append(f"image from {format_commit(record.image_commit, with_subject=True)}")
         return notes
 
     def _list_new_files(self, record: ServiceRecord) -> list[str]:
@@ -378,6 +380,7 @@ class HistoryView:
                 "by": revision.by,
                 "git_commit": revision.git_commit,
                 "commit": commit_to_json(revision.source_commit),
+                "image_commit": commit_to_json(revision.image_commit),
                 "release": revision.release or None,
                 "image": revision.spec.task.container.image.reference,
                 "image_digest": revision.spec.image_pin.digest if revision.spec.image_pin else None,

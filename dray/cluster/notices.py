@@ -130,7 +130,7 @@ class NoticeKind(enum.Enum):
     NODE_IMAGE = _Style(Importance.ADVICE)  # noqa: PIE796 - styles are compared by identity
     KEPT_IMAGE = _Style(
         Importance.UNMET,
-        "keeping the deployed image of {names}{cause}; `dray up --build` builds a new one",
+        "keeping the deployed image of {names}{cause}; to build a new one, pass --build",
         "note",
     )
     PLANNED_BUILD = _Style(Importance.UNMET, "would build the image of {names}", "note")

@@ -79,6 +79,7 @@ class ServiceRecord:
             `dray create`.
         release: The project's release that brought the revision's content; 0: unknown.
         commit: The commit that the revision's content was deployed from; None: unknown.
+        image_commit: The commit that its image was built from; None: `commit`, or unknown.
     """
 
     project: str
@@ -103,12 +104,18 @@ class ServiceRecord:
     creates_container: bool = False
     release: int = 0
     commit: GitCommit | None = None
+    image_commit: GitCommit | None = None
 
     @property
     def source_commit(self) -> GitCommit | None:
         """The revision's `commit`; an earlier release of dray stored only that of a sync."""
         synced = GitCommit(self.git_commit, has_changes=False) if self.git_commit else None
         return self.commit or (None if self.release else synced)
+
+    @property
+    def code_commit(self) -> GitCommit | None:
+        """The commit of the code that runs: that of the image's build, else that of the files."""
+        return self.image_commit or self.source_commit
 
     @property
     def has_project_image(self) -> bool:

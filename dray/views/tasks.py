@@ -65,7 +65,7 @@ class Task:
         urls: The URLs of its service's first 4 ingress routes. Empty: none.
         is_queued: The slot has no task and waits for a dependency, a volume operation or its turn,
             so no node has refused it. None: it has a task.
-        commit: The commit that `runs_revision` was deployed from. None: unknown.
+        commit: The commit of the build that `runs_revision` runs, else of its files. None: unknown.
         is_up_to_date: `runs_revision` is the service's newest revision, so no update is due. False:
             also unknown.
     """

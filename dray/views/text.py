@@ -101,11 +101,16 @@ def format_action(action: NextAction) -> str:
     return "  # ".join(filter(None, (action.command, action.purpose)))
 
 
+def abbreviate_commit(commit_id: str) -> str:
+    """Return the first digits of a commit's id."""
+    return commit_id[:_COMMIT_ID_CHARS]
+
+
 def format_commit(commit: GitCommit | None, *, with_subject: bool = False) -> str:
     """Return "1a2b3c4d", with "-dirty" if the checkout had changes, or "?" if that is unknown."""
     if commit is None:
         return ""
-    text = commit.id[:_COMMIT_ID_CHARS] + {False: "", True: "-dirty", None: "?"}[commit.has_changes]
+    text = abbreviate_commit(commit.id) + {False: "", True: "-dirty", None: "?"}[commit.has_changes]
     return f"{text} ({commit.subject})" if with_subject and commit.subject else text
 
 

@@ -5812,7 +5812,7 @@ class Task(_message.Message):
 
     @_builtins.property
     def commit(self) -> _spec_pb2.GitCommit:
-        """The commit that `runs_revision` was deployed from. Absent: unknown."""
+        """The commit of the build that `runs_revision` runs, else of its files. Absent: unknown."""
 
     def __init__(
         self,

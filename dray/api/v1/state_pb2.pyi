@@ -2527,6 +2527,7 @@ class ServiceRecord(_message.Message):
     CREATES_CONTAINER_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
+    IMAGE_COMMIT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -2589,6 +2590,10 @@ class ServiceRecord(_message.Message):
     def commit(self) -> _spec_pb2.GitCommit:
         """The commit that its content was deployed from. Absent: unknown."""
 
+    @_builtins.property
+    def image_commit(self) -> _spec_pb2.GitCommit:
+        """The commit that its image was built from. Absent: `commit`, or unknown."""
+
     def __init__(
         self,
         *,
@@ -2614,10 +2619,11 @@ class ServiceRecord(_message.Message):
         creates_container: _builtins.bool = ...,
         release: _builtins.int = ...,
         commit: _spec_pb2.GitCommit | None = ...,
+        image_commit: _spec_pb2.GitCommit | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "confinement", b"confinement", "image_commit", b"image_commit", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "commit", b"commit", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "creates_container", b"creates_container", "files", b"files", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "release", b"release", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "skips_comparison", b"skips_comparison", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changed_contents", b"changed_contents", "commit", b"commit", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "creates_container", b"creates_container", "files", b"files", "git_commit", b"git_commit", "image_commit", b"image_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "release", b"release", "request_id", b"request_id", "restarted_revision", b"restarted_revision", "reverted_from", b"reverted_from", "revision", b"revision", "skips_comparison", b"skips_comparison", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

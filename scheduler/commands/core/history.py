@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.cluster.revisions import has_same_content
 from dray.model import GitCommit, ProjectSource, ServiceRecord
+from dray.scheduler.commands.core.image_table import get_tag, is_same_image, read_image
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import release_key
 from dray.scheduler.store.core.records import ProjectRecord
@@ -24,8 +25,8 @@ from dray.scheduler.store.core.releases import (
 )
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Delete, Operation, Put
-from dray.views import ServiceChange
-from dray.views.text import RESTART_PATH, join_truncated
+from dray.views import ServiceChange, TagPin
+from dray.views.text import RESTART_PATH, abbreviate_commit, join_truncated
 
 _PATHS_SHOWN_MAX: Final = 3  # of one service in a release's changes
 _PATH_CHARS_MAX: Final = 60
@@ -156,12 +157,44 @@ class ReleaseHistory:
         yield from (Delete(release_key(self._project, number)) for number in stored)
 
 
-def describe_kept_builds(release: ReleaseRecord, tags: Container[str]) -> tuple[str, ...]:
-    """Return a remark if images with these names were built from other commits than a release."""
+def find_build_commit(
+    record: ServiceRecord, meaning: TagPin | None, earlier: Sequence[ServiceRecord]
+) -> GitCommit | None:
+    """Return the commit that a new revision's image was built from, if it is not the revision's.
+
+    Args:
+        meaning: What the image's name means in the project. It has only a commit's id.
+        earlier: The service's kept revisions, which may know the rest.
+    """
+    image = read_image(record.spec)
+    known = [one.code_commit for one in earlier if is_same_image(image, read_image(one.spec))]
+    if meaning is None or not is_same_image(image, meaning):
+        commit = next(iter(known), None) if image and image.reference else None
+    elif meaning.commit:
+        matching = (one for one in known if one and one.id == meaning.commit)
+        commit = next(matching, GitCommit(meaning.commit))
+    else:
+        return None
+    return None if commit and record.commit and commit.id == record.commit.id else commit
+
+
+def describe_kept_builds(
+    release: ReleaseRecord, services: Iterable[ServiceRecord]
+) -> tuple[str, ...]:
+    """Return a remark if services run images that were built from other commits than a release."""
     own = release.source.commit.id if release.source and release.source.commit else ""
-    images = (image for image in release.images if image.tag in tags and not image.service)
-    others = sorted({image.commit[:7] for image in images if image.commit not in ("", own)})
-    return (f"images built from {join_truncated(others, _PATHS_SHOWN_MAX)}",) if others else ()
+    meanings = {image.tag: image for image in release.images if not image.service}
+    names: dict[str, list[str]] = {}
+    for record in services:
+        meaning = meanings.get(get_tag(record.spec))
+        is_other = meaning is not None and meaning.commit not in ("", own)
+        if meaning and is_other and is_same_image(read_image(record.spec), meaning):
+            names.setdefault(abbreviate_commit(meaning.commit), []).append(record.spec.name)
+    remarks = [
+        f"{join_truncated(sorted(group), _PATHS_SHOWN_MAX)}: image from {commit}"
+        for commit, group in sorted(names.items())
+    ]
+    return (join_truncated(remarks, _PATHS_SHOWN_MAX),) if remarks else ()
 
 
 def with_commit(source: ProjectSource | None, commit: GitCommit | None) -> ProjectSource | None:

@@ -38,9 +38,10 @@ from dray.scheduler.commands.core.history import (
     ReleaseHistory,
     ReleaseOrigin,
     describe_kept_builds,
+    find_build_commit,
     with_commit,
 )
-from dray.scheduler.commands.core.image_table import get_tag, read_image
+from dray.scheduler.commands.core.image_table import ImageTable, get_tag, read_image
 from dray.scheduler.commands.core.rules.addresses import (
     allocate_vip,
     check_static_addresses,
@@ -324,11 +325,28 @@ class _ProjectWrite:
         if old is not None:
             old = self._amended.get((key, old.revision)) or with_named_files(self._snapshot, old)
             if has_same_content(old, record):
-                return dataclasses.replace(record, release=old.release, commit=old.source_commit)
+                return dataclasses.replace(
+                    record,
+                    release=old.release,
+                    commit=old.source_commit,
+                    image_commit=old.image_commit,
+                )
         commit = restored.source_commit if restored else self._origin.commit
         record = dataclasses.replace(record, release=self._history.next_number, commit=commit)
+        if restored:
+            built = restored.image_commit
+        else:
+            meaning = self._images.find_meaning(get_tag(record.spec))
+            earlier = revisions_of(self._snapshot, old) if old else []
+            built = find_build_commit(record, meaning, earlier)
+        record = dataclasses.replace(record, image_commit=built)
         self._new_contents[key.service] = record
         return record
+
+    @cached_property
+    def _images(self) -> ImageTable:
+        """The project's images, as the write's deployment has chosen them."""
+        return ImageTable(self._snapshot, self._project, self._write_context.tag_pins)
 
     def _assign_vip(self, key: ServiceKey, old: str, spec: ServiceSpec) -> str:
         """Return the virtual address that a service has from now on; empty: none."""
@@ -435,9 +453,7 @@ class _ProjectWrite:
             project_created_unix_s=stored.created_unix_s if stored else call.now_unix_s,
         )
         services = {**services_of(self._snapshot, self._project), **self._new_contents}
-        kept = describe_kept_builds(
-            release, {get_tag(one.spec) for one in services.values() if one}
-        )
+        kept = describe_kept_builds(release, filter(None, services.values()))
         release = dataclasses.replace(release, changes=(*release.changes, *kept))
         if ended := self._outcomes.judge_releases(self._project):
             ended[0] = dataclasses.replace(ended[0], snapshot_id=call.data_snapshot_id)

@@ -173,7 +173,7 @@ class ClusterState:
             and held.node_id in self.leader_state.silent_nodes,
             is_crash_looping=self._is_crash_looping(held, report, state),
             urls=_list_urls(newest) if newest else (),
-            commit=running.source_commit if running else None,
+            commit=running.code_commit if running else None,
             is_up_to_date=bool(running and newest and running.revision == newest.revision),
         )
 

@@ -14,6 +14,7 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import service_key
 from dray.scheduler.store.interface import Put
 from dray.views import RunOptions
+from tests.contract.client.commands import run_command
 from tests.contract.client.image_world import Engine, in_world, open_world
 from tests.contract.client.rig import project_of
 from tests.support.builders import a_service, node_id
@@ -429,16 +430,34 @@ async def test_a_build_that_no_node_has_is_sent_again_or_else_built_anew(world):
 
 @in_world
 async def test_a_kept_image_names_the_commit_that_it_came_from(world, monkeypatch):
-    """The release has a newer one."""
+    """The release has a newer one, and so has a project that the image is promoted to."""
     await asyncio.to_thread((world.file.parent / ".git").mkdir)
     for digit in "ab":
         await world.write(web={**BUILT, "environment": {"A": digit}})
-        commit = GitCommit(digit * 40)
+        commit = GitCommit(digit * 40, f"Add {digit}", has_changes=False)
         monkeypatch.setattr("dray.deploy.deployment.read_commit", lambda *_, one=commit: one)
         await world.up()
-    assert "keeping the deployed image of web, from commit aaaaaaa;" in world.err
+    assert "of web, from commit aaaaaaaa; to build a new one, pass --build" in world.err
     newest, first = (await world.client.list_releases("shop")).releases
-    assert (newest.changes[-1], first.changes) == ("images built from aaaaaaa", ("web (added)",))
+    assert (newest.changes[-1], first.changes) == ("web: image from aaaaaaaa", ("web (added)",))
+    await world.start({1: world.find_record().local_image_names[0]})
+    (task,) = (await world.client.list_tasks("shop")).tasks
+    assert task.commit == GitCommit("a" * 40, "Add a", has_changes=False)
+    _, out, _ = await run_command(world.made, "history", "shop/web")
+    assert ("commit bbbbbbbb" in out, out.count("image from aaaaaaaa (Add a)")) == (True, 1)
+
+    await world.up("--images-from", "shop", project="prod")
+    assert world.find_record(project="prod").code_commit == GitCommit("a" * 40)
+    (promoted,) = (await world.client.list_releases("prod")).releases
+    assert promoted.changes[-1] == "web: image from aaaaaaaa"
+
+    assert await world.run("scale", "shop/web=2", "-d") == 0, world.err
+    assert world.find_record().code_commit == task.commit
+    world.checkout = "two"
+    await world.up("--build")
+    assert (world.find_record().image_commit, world.find_record().code_commit) == (None, commit)
+    assert await world.run("revert", "shop/web", "2", "-d") == 0, world.err
+    assert world.find_record().code_commit == task.commit
 
 
 @pytest.mark.parametrize(

@@ -61,12 +61,12 @@ from dray.scheduler.features.images.core.findings import Findings, LookupNeededE
 from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageInfo, ImageRequest, LocalBuild, SlotState, TagPin, Task, User
+from dray.views.text import abbreviate_commit
 
 FoundImages: TypeAlias = Sequence[tuple[str, ImageInfo]]
 """Images, each with the name of its node."""
 
 _STATES_WITH_IMAGE: Final = (SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.UNKNOWN)
-_COMMIT_DIGITS: Final = 7
 
 
 @dataclass(frozen=True, slots=True)
@@ -505,7 +505,7 @@ class _NameChoice:
         """Tell a user who may expect another image why a service keeps its own."""
         commit, origin = self._context.commit, ""
         if image.commit and image.commit != commit:
-            origin = f", from commit {image.commit[:_COMMIT_DIGITS]}"
+            origin = f", from commit {abbreviate_commit(image.commit)}"
         is_foreign = not is_same_image(local, image) and not (commit and image.commit == commit)
         if local is not None and not is_same_image(local, image):
             origin += ", which was deployed after this computer got its own"
