@@ -17,6 +17,7 @@ from dray.scheduler.store.core.releases import (
     RELEASES_MAX,
     build_release,
     choose_revert_release,
+    find_last_deployment,
     find_released_revision,
     limit_changes,
     list_changes,
@@ -40,10 +41,12 @@ class ReleaseOrigin:
     Attributes:
         commit: The commit of its files; None: unknown.
         restored: The release that it returns to; None: it is no revert of the project.
+        is_for_run: It is what a one-off run needs.
     """
 
     commit: GitCommit | None = None
     restored: ReleaseRecord | None = None
+    is_for_run: bool = False
 
 
 UNKNOWN_ORIGIN: Final = ReleaseOrigin()
@@ -82,8 +85,8 @@ class ReleaseHistory:
         release = build_release(record, self.next_number, new)
         before = build_release(stored, 0, old) if stored and last else None
         details = {change.service: _summarize(change) for change in changes if change.changes}
-        texts = list_changes(before, release, details) or ["images"] * has_new_images
-        if not texts:
+        texts = list_changes(before, release, details)
+        if not (texts or has_new_images):
             return None
         restored = self._origin.restored
         commit = self._origin.commit or self._find_restored_commit(release, contents)
@@ -91,7 +94,8 @@ class ReleaseHistory:
             release,
             source=with_commit(record.source, commit),
             reverted_from=restored.number if restored else 0,
-            changes=limit_changes(texts),
+            changes=limit_changes(texts or ["images"]),
+            is_incidental=not (contents or restored) and (self._origin.is_for_run or not texts),
         )
 
     def _find_restored_commit(
@@ -136,8 +140,9 @@ class ReleaseHistory:
                 for one in earlier
             ]
         releases = [release, *earlier]
-        target, count = choose_revert_release(releases), max(2, min(RELEASES_MAX, kept_max))
-        self.releases = [*releases[:count], *(one for one in releases[count:] if one is target)]
+        needed = find_last_deployment(releases), choose_revert_release(releases)
+        count = max(2, min(RELEASES_MAX, kept_max))
+        self.releases = [*releases[:count], *(one for one in releases[count:] if one in needed)]
 
     def build_table(self) -> Mapping[tuple[str, int], ReleaseRecord]:
         """Return `Snapshot.releases` after the write."""

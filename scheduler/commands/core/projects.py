@@ -132,6 +132,7 @@ class ApplyRequest:
         reruns_exited: Its services that have exited run again, even if they are unchanged.
         spares_migrations: It is refused if it would replace a running migration.
         restored_release: The release that a revert returns to.
+        is_for_run: It writes what a one-off run needs.
     """
 
     spec: ProjectSpec
@@ -150,6 +151,7 @@ class ApplyRequest:
     reruns_exited: bool = False
     spares_migrations: bool = False
     restored_release: ReleaseRecord | None = None
+    is_for_run: bool = False
 
 
 # --- apply ---
@@ -208,7 +210,8 @@ def apply_project(
     reply_of = reply_of or _services_reply_maker(ApplyProjectResponse)
     whole = None if wanted.is_partial else spec
     rotated = [ref for ref in sent if wanted.rotates_secrets and ref.kind is ContentKind.SECRET]
-    origin = ReleaseOrigin(wanted.source.commit if wanted.source else None, wanted.restored_release)
+    commit = wanted.source.commit if wanted.source else None
+    origin = ReleaseOrigin(commit, wanted.restored_release, wanted.is_for_run)
     draft = _draft_checked_write(
         snapshot, call, after, edits, reply_of, whole, rotated=rotated, origin=origin
     )

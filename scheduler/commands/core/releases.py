@@ -41,7 +41,11 @@ from dray.scheduler.state.core.outcomes import RevisionOutcomes
 from dray.scheduler.state.core.revision_files import list_mounted_files
 from dray.scheduler.store.core.records import ProjectRecord, Promotion
 from dray.scheduler.store.core.release_records import ReleaseRecord
-from dray.scheduler.store.core.releases import choose_revert_release, find_released_revision
+from dray.scheduler.store.core.releases import (
+    choose_revert_release,
+    find_last_deployment,
+    find_released_revision,
+)
 from dray.scheduler.store.core.revisions import build_store_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
@@ -113,11 +117,12 @@ def _find_target(project: str, releases: list[ReleaseRecord], number: int | None
             f"project {project} has no earlier release on record",
             hint=f"`dray revert {project}/SERVICE` reverts one service",
         )
-    target = choose_revert_release(releases)
-    is_good = releases[0].state is ReleaseState.SERVED and not releases[0].reverted_from
+    target, undone = choose_revert_release(releases), find_last_deployment(releases)
+    is_good = releases[0].state is ReleaseState.SERVED and not undone.reverted_from
     if target is None or (is_good and target.state is ReleaseState.REPLACED):
+        since = "" if undone is releases[0] else f" before its last deployment, {undone.number}"
         raise FailedPrecondition(
-            f"no earlier release of {project} has served",
+            f"no earlier release of {project} has served{since}",
             hint=f"see `dray history -p {project}`; `dray revert -p {project} --release NUMBER` "
             "deploys one anyway",
         )

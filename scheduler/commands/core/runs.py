@@ -37,6 +37,7 @@ from dray.scheduler.planning.jobs.runs import (
     expose_run,
     next_run_number,
 )
+from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.state.core.lookup import (
     find_project,
     find_service,
@@ -107,7 +108,9 @@ def _choose_record(
     """Return what to run, with the options applied and with the caller's confinement."""
     deployed = snapshot.services.get(job)
     if options.spec is None:
-        record = find_service(snapshot, job.project, job.service)
+        newest = find_service(snapshot, job.project, job.service)
+        serving = target_revision(newest, snapshot.rollouts.get(job))  # as after a rollback
+        record = snapshot.service_revision(job, serving) or newest
     elif check_service_name(options.spec.name) != job.service:
         text = f"the spec is that of {options.spec.name}, not of {job.service[:100]}"
         raise InvalidRequest(text, context={"field": "options.spec.name"})
@@ -129,8 +132,9 @@ def _choose_record(
     if tenant or options.spec:
         tenants = list_tenants(snapshot, job.project)
         confinement = decide_confinement(record.spec, deployed, tenant, tenants)
+    sources = (deployed,) if options.spec else (record,)
     record = dataclasses.replace(record, spec=spec, by=call.user, confinement=confinement)
-    return assign_socket_users(snapshot, record, (deployed,), call.task_id)
+    return assign_socket_users(snapshot, record, sources, call.task_id)
 
 
 def _check_as_deployment(

@@ -36,6 +36,8 @@ class ReleaseRecord:
         failed_services: The first services that have failed in it, sorted.
         is_reverted: A user has returned from it, or from one of its services.
         snapshot_id: The snapshot of the replicated volumes from its end; empty: there is none.
+        is_incidental: It changes no service: it has only what a run needs, or images that no
+            service runs.
     """
 
     number: int
@@ -53,3 +55,4 @@ class ReleaseRecord:
     failed_services: tuple[str, ...] = ()
     is_reverted: bool = False
     snapshot_id: str = ""
+    is_incidental: bool = False

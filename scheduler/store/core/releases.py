@@ -37,7 +37,7 @@ from dray.scheduler.store.core.revisions import index_contents, list_older_revis
 from dray.scheduler.store.core.snapshot import IndexKey, Snapshot
 from dray.views import ReleaseState
 
-RELEASES_MAX: Final = 10  # of a project, besides the one that a revert returns to
+RELEASES_MAX: Final = 10  # of a project, besides those that a revert undoes and returns to
 CHANGES_MAX: Final = 20  # stored with a release
 _FAILED_SERVICES_MAX: Final = 100  # named in a release
 
@@ -166,13 +166,21 @@ def mark_reverted(
     ]
 
 
+def find_last_deployment(releases: Sequence[ReleaseRecord]) -> ReleaseRecord:
+    """Return the newest release that is not incidental, which is what a revert has to undo."""
+    return next((release for release in releases if not release.is_incidental), releases[-1])
+
+
 def choose_revert_release(releases: Sequence[ReleaseRecord]) -> ReleaseRecord | None:
     """Return the release that a revert without a number returns to; None: there is none.
 
-    That is the last one that served and was not reverted, so a repeated revert chooses it again.
-    If none has served, one will do whose failed services the revert would not touch.
+    That is the last one before the last deployment that served and was not reverted, so a repeated
+    revert chooses it again. If none has served, one will do whose failed services the revert would
+    not touch.
     """
-    candidates = [one for one in releases[1:] if one.services and not one.is_reverted]
+    undone = find_last_deployment(releases).number if releases else 0
+    earlier = (release for release in releases if release.number < undone)
+    candidates = [one for one in earlier if one.services and not one.is_reverted]
 
     def restores_no_failure(release: ReleaseRecord) -> bool:
         kept = {entry.service for entry in {*release.services} & {*releases[0].services}}

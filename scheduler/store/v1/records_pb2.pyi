@@ -332,6 +332,7 @@ class ReleaseRecord(_message.Message):
     FAILED_SERVICES_FIELD_NUMBER: _builtins.int
     IS_REVERTED_FIELD_NUMBER: _builtins.int
     SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    IS_INCIDENTAL_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """The release's number, from 1."""
     created_unix_s: _builtins.float
@@ -348,6 +349,8 @@ class ReleaseRecord(_message.Message):
     """A user has returned from it, or from one of its services."""
     snapshot_id: _builtins.str
     """The snapshot of the replicated volumes from its end; empty: there is none."""
+    is_incidental: _builtins.bool
+    """It changes no service: it has only what a run needs, or images that no service runs."""
     @_builtins.property
     def parts(self) -> _spec_pb2.ProjectSpec:
         """The project's networks, volumes, configs and backup policies."""
@@ -394,10 +397,11 @@ class ReleaseRecord(_message.Message):
         failed_services: _abc.Iterable[_builtins.str] | None = ...,
         is_reverted: _builtins.bool = ...,
         snapshot_id: _builtins.str = ...,
+        is_incidental: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["parts", b"parts", "source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changes", b"changes", "contents", b"contents", "created_unix_s", b"created_unix_s", "failed_services", b"failed_services", "images", b"images", "is_reverted", b"is_reverted", "number", b"number", "parts", b"parts", "project_created_unix_s", b"project_created_unix_s", "reverted_from", b"reverted_from", "services", b"services", "snapshot_id", b"snapshot_id", "source", b"source", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "changes", b"changes", "contents", b"contents", "created_unix_s", b"created_unix_s", "failed_services", b"failed_services", "images", b"images", "is_incidental", b"is_incidental", "is_reverted", b"is_reverted", "number", b"number", "parts", b"parts", "project_created_unix_s", b"project_created_unix_s", "reverted_from", b"reverted_from", "services", b"services", "snapshot_id", b"snapshot_id", "source", b"source", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,6 +12,7 @@ from dray.names import pre_start_name
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import rollout_key
 from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.core.releases import RELEASES_MAX
 from dray.scheduler.store.interface import Put
 from dray.views import RolloutState
 from tests.contract.client.commands import run_command
@@ -136,8 +137,70 @@ async def test_a_revert_restores_a_tools_image_that_was_first_built_during_that_
     assert await run(world, "tool") == "good"
     world.checkout = "bad"
     assert await run(world, "--build", "tool") == "bad"
+    assert await world.run("revert", "-d", *PROJECT) != 0  # the only deployment would stay
+    assert "before its last deployment" in world.err
+    await revert(world, *PROJECT, "--release", "1")
     await revert(world, *PROJECT)
     assert await run(world, "tool") == "good"
+
+
+@pytest.mark.parametrize("runs", [1, RELEASES_MAX + 1])
+@in_world
+async def test_a_revert_undoes_the_last_deployment_with_the_runs_that_followed_it(world, runs):
+    """Each run with a new build makes a release, and many push the others out of the history."""
+    await world.write(web={"build": "."}, tool={"build": "."} | TOOL)
+    for word, count in (("older", 1), ("good", 1), ("bad", runs)):
+        world.checkout = word
+        await world.up("--build")
+        for number in range(count):
+            world.checkout = f"{word} {number}"
+            await run(world, "--build", "tool")
+    for _ in range(2):
+        await revert(world, *PROJECT)
+        assert read_words(world, "web") == ["good"]
+        assert await run(world, "tool") == "good 0"
+        await run(world, "--build", "tool")
+
+
+@in_world
+async def test_a_revert_is_not_spent_on_the_volume_and_the_files_of_a_run(world):
+    """The run declares its volume, and gets a copy of the file that `web` mounts."""
+    web = {"image": TAG, "volumes": ["./settings:/etc/settings:ro"]}
+    await asyncio.to_thread(world.file.with_name("settings").write_text, "one")
+    await world.write(web=web, tool={"image": TAG, "volumes": ["./out/:/out"]} | TOOL)
+    await deploy_both(world, "registry")
+    for name in ("web", "tool"):
+        await run(world, name)
+    await revert(world, *PROJECT)
+    assert read_words(world, "web") == ["good"]
+
+
+@BOTH_FORMS
+@pytest.mark.parametrize("is_older", [True, False])
+@in_world
+async def test_a_tools_first_image_is_pointed_out_if_it_predates_a_revert(world, form, is_older):
+    """The project has no image of the tool to return to."""
+    await world.write(web={"image": "app", "build": "."}, tool={"build": "."} | TOOL)
+    await deploy_both(world, "computer")
+    world.build(world.laptop, "shop-tool", "bad")
+    await revert(world, *form)
+    if not is_older:
+        world.build(world.laptop, "shop-tool", "fixed")
+    await run(world, "tool")
+    assert ("older than the last revert" in world.err) == is_older
+
+
+@EACH_ORIGIN
+@in_world
+async def test_a_run_of_a_deployed_service_gets_what_serves_after_a_rollback(world, origin):
+    """The newest revision is the one that has failed."""
+    await world.write(web=SERVICES[origin][0])
+    await deploy_both(world, origin)
+    verdict = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, 1, 2)
+    await world.made.write(Put(rollout_key(a_key("web")), encode(verdict)))
+    assert await run(world, "shop/web") == "good"
+    await world.up()  # it is tried again
+    assert read_words(world, "web") == ["bad"]
 
 
 @in_world

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from hashlib import sha256
+from itertools import pairwise
 from typing import Final, TypeAlias
 
 from dray.cluster.notices import Notice, NoticeKind
@@ -59,6 +60,7 @@ from dray.scheduler.commands.core.image_table import (
 )
 from dray.scheduler.features.images.core.findings import Findings, LookupNeededError
 from dray.scheduler.planning.rollout.advance import target_revision
+from dray.scheduler.store.core.releases import list_releases
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageInfo, ImageRequest, LocalBuild, SlotState, TagPin, Task, User
 from dray.views.text import abbreviate_commit
@@ -430,6 +432,8 @@ class _NameChoice:
         if local and (build.is_built or is_first or is_lost or is_newer):
             if self._needs_other_platform(build, local, f"the local {build.image}"):
                 return None
+            if is_first and not build.is_built:
+                self._note_build_before_revert(build)
             return local if is_in_use else self._send(build, local)
         if is_lacking:
             self._require_build(build)
@@ -439,6 +443,18 @@ class _NameChoice:
             if not self._needs_other_platform(build, image, f"the image of {build.service}"):
                 self._note_kept_image(build, image, local)
         return None
+
+    def _note_build_before_revert(self, build: LocalBuild) -> None:
+        """Warn of a first image that may be of a reverted release; the project has no other."""
+        releases = list_releases(self._context.snapshot, self._context.project)
+        reverts = (later for later, earlier in pairwise(releases) if earlier.is_reverted)
+        revert = next(reverts, None)
+        if revert and (build.age_s or 0.0) > self._now_unix_s - revert.created_unix_s:
+            text = (
+                f"{build.service} gets this computer's {build.image}, which is older than the last "
+                f"revert (release {revert.number}); --build builds a new one"
+            )
+            self._shared.note(NoticeKind.STALE_IMAGE, build.image, text)
 
     def _is_published(self, build: LocalBuild, local: TagPin | None) -> bool:
         """Return whether the nodes can pull an image in place of its first build, as Compose does.

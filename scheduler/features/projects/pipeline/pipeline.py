@@ -490,6 +490,7 @@ class _Plan:
         name = wanted.spec.name
         if _read_basis(snapshot, name) != _read_basis(self._snapshot, name):
             raise _ProjectChangedError(f"project {name} was changed during the deployment")
+        wanted = replace(wanted, is_for_run=bool(self._submission.run))
         draft = (self._call.draft or apply_project)(snapshot, wanted, self._images.add_to(context))
         key = tag_pins_key(name)  # a pull writes no other key of the project
         revision = snapshot.mod_revisions.get(key, StoreRevision(0))

@@ -28,7 +28,11 @@ from dray.scheduler.planning.replication.groups import VolumeGroup, lineage_of, 
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.releases import choose_revert_release, list_releases
+from dray.scheduler.store.core.releases import (
+    choose_revert_release,
+    find_last_deployment,
+    list_releases,
+)
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import (
     ReplicaPromotion,
@@ -65,7 +69,7 @@ def get_undo_snapshot_id(snapshot: Snapshot, project: str) -> str:
     """
     releases = list_releases(snapshot, project)
     target = choose_revert_release(releases)
-    return target.snapshot_id if target and not releases[0].reverted_from else ""
+    return target.snapshot_id if target and not find_last_deployment(releases).reverted_from else ""
 
 
 def get_last_snapshot_id(snapshot: Snapshot, project: str) -> str:
