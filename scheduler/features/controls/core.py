@@ -96,7 +96,8 @@ class _ControlDraft:
         control, deployed, file = self._control, self._deployed, self._control.selection
         inactive = set(file.inactive_services if file else ())
         active = set(file.services if file else ())
-        if not (deployed or active or inactive):
+        # As under Compose, only a start fails for a file that has not been deployed.
+        if not deployed and (control.action is ServiceAction.START or not (active or inactive)):
             raise NotFound(
                 f"there is no project {self._project} with services",
                 hint="see `dray ls`",

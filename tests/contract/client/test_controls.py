@@ -44,6 +44,15 @@ async def test_the_callers_file_limits_the_services(action, names, includes_orph
     assert [change.service for change in reply.services] == changed
 
 
+async def test_only_a_start_fails_for_a_file_that_is_not_deployed():
+    """Its success would say that the services run."""
+    async with cluster() as made, made.client() as client:
+        reply = await client.control_services("shop", ServiceAction.STOP, selection=FILE)
+        assert reply.notes == ("nothing to stop",)
+        with pytest.raises(NotFound, match="no project shop"):
+            await client.control_services("shop", ServiceAction.START, selection=FILE)
+
+
 async def test_a_start_of_stopped_and_exited_services_is_one_write_that_may_be_repeated():
     """So a killed client leaves nothing half done."""
     async with cluster() as made, made.client() as client:
