@@ -171,7 +171,7 @@ class WaitResult:
         warnings: What is wrong although the goal was reached, such as missing replicas; at most
             1,000.
         failed_hooks: The messages of `pre_stop` hooks that have failed since the write; at most 11.
-        addresses: After a deployment: each service's name with an address at which it is reached;
+        addresses: After a deployment: where the services are reached, each as "service: address";
             at most 1,000.
     """
 
@@ -186,7 +186,7 @@ class WaitResult:
     releases: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     failed_hooks: tuple[str, ...] = ()
-    addresses: StringMap = ()
+    addresses: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -71,4 +71,4 @@ async def print_addresses(client: Client, context: Context, view: ChangesView) -
 
 def _print_addresses(context: Context, project: str, result: WaitResult) -> None:
     """Print to standard error, since scripts read the list of changes."""
-    context.err.writelines(f"{project}/{name}: {text}\n" for name, text in result.addresses)
+    context.err.writelines(f"{project}/{address}\n" for address in result.addresses)

@@ -7202,8 +7202,8 @@ class WaitResult(_message.Message):
         """The messages of `pre_stop` hooks that have failed since the write; at most 11."""
 
     @_builtins.property
-    def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
-        """After a deployment: each service's name with an address at which it is reached; at most 1,000."""
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """After a deployment: where the services are reached, each as "service: address"; at most 1,000."""
 
     def __init__(
         self,
@@ -7219,7 +7219,7 @@ class WaitResult(_message.Message):
         releases: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         failed_hooks: _abc.Iterable[_builtins.str] | None = ...,
-        addresses: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+        addresses: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...

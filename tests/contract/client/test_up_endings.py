@@ -19,7 +19,7 @@ from tests.support.builders import a_service, a_slot, a_task, node_id
 
 async def test_published_ports_are_printed_with_the_address_of_the_containers_node():
     """A database gets no scheme, since no browser opens it."""
-    web = a_service(replicas=1, ports=(PublishedPort(80, 8000),))
+    web = a_service(replicas=1, ports=(PublishedPort(80, 8000), PublishedPort(80, 8001)))
     db = a_service("db", replicas=1, ports=(PublishedPort(5432, 5432),))
     project, err = project_of(web, db), io.StringIO()
     async with cluster() as made, made.client() as client:
@@ -32,7 +32,11 @@ async def test_published_ports_are_printed_with_the_address_of_the_containers_no
         made.lead()
         view = ChangesView("shop", reply.revision, reply.services)
         await print_addresses(client, Context(CliSettings(), err, err), view)
-    assert err.getvalue() == "shop/db: 10.0.0.1:5432\nshop/web: http://10.0.0.2:8000\n"
+    assert err.getvalue().splitlines() == [
+        "shop/db: 10.0.0.1:5432",
+        "shop/web: http://10.0.0.2:8000",
+        "shop/web: http://10.0.0.2:8001",
+    ]
 
 
 async def test_a_published_port_that_is_known_to_be_wrong_gets_a_warning():

@@ -26,8 +26,8 @@ def select_deployed(state: ClusterState, query: WaitQuery) -> ProjectSpec:
     return replace(record.spec if record else ProjectSpec(query.project), services=specs)
 
 
-def list_addresses(state: ClusterState, project: ProjectSpec) -> Iterator[tuple[str, str]]:
-    """Yield the name of a service for each address at which it is reached."""
+def list_addresses(state: ClusterState, project: ProjectSpec) -> Iterator[str]:
+    """Yield each address at which a service is reached, as "service: address"."""
     has_ports = any(spec.ports for spec in project.services)
     nodes = list(map(state.node_view, state.ready_nodes())) if has_ports else []
     hosts, floating_host = map_ready_hosts(nodes), find_floating_host(nodes)
@@ -37,7 +37,7 @@ def list_addresses(state: ClusterState, project: ProjectSpec) -> Iterator[tuple[
         own_host = next((hosts[task.node_name] for task in tasks if task.node_name in hosts), "")
         addresses = list(describe_service(spec, own_host, any_host, floating_host))
         for address in addresses[: len(spec.dray.ingress) + _PORTS_SHOWN_MAX]:
-            yield spec.name, address.text
+            yield f"{spec.name}: {address.text}"
 
 
 def is_exposed(spec: ServiceSpec) -> bool:
