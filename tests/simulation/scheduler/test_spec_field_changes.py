@@ -217,6 +217,7 @@ def test_every_field_has_a_change_rule_and_every_rule_has_a_test() -> None:
     own_tests = {
         "backups",
         "name",
+        "services.image_content",
         "services.local_paths",
         "services.mode.kind",
         "services.ports.takes_over",
@@ -282,6 +283,18 @@ def test_renaming_a_resource_replaces_its_tasks(path: str) -> None:
     assert not after & before
     assert not before & _tasks(cluster)
     assert "shop_data" in cluster.volumes()
+
+
+def test_other_image_content_replaces_tasks_but_the_first_known_one_does_not():
+    """Tasks from before an upgrade have none, and adopt that of their image."""
+    cluster, tasks = Cluster(), []
+    for content in ("", "sha256:" + "a" * 64, "sha256:" + "b" * 64):
+        cluster.apply(_with(PROJECT, ["services", "image_content"], content))
+        assert cluster.settle("shop") == ""
+        tasks.append(_tasks(cluster))
+    unidentified, first, second = tasks
+    assert first == unidentified
+    assert len(second - first) == 2
 
 
 def test_adding_a_backup_policy_replaces_no_task():
