@@ -285,16 +285,16 @@ def test_renaming_a_resource_replaces_its_tasks(path: str) -> None:
     assert "shop_data" in cluster.volumes()
 
 
-def test_other_image_content_replaces_tasks_but_the_first_known_one_does_not():
-    """Tasks from before an upgrade have none, and adopt that of their image."""
+@pytest.mark.parametrize(("old", "kept"), [("", 2), ("sha256:" + "a" * 64, 0)])
+def test_other_image_content_replaces_tasks_unless_theirs_is_unknown(old, kept):
+    """Tasks from before an upgrade have none; only the pipeline can find out what they run."""
     cluster, tasks = Cluster(), []
-    for content in ("", "sha256:" + "a" * 64, "sha256:" + "b" * 64):
+    for content in (old, "sha256:" + "b" * 64):
         cluster.apply(_with(PROJECT, ["services", "image_content"], content))
         assert cluster.settle("shop") == ""
         tasks.append(_tasks(cluster))
-    unidentified, first, second = tasks
-    assert first == unidentified
-    assert len(second - first) == 2
+    before, after = tasks
+    assert (len(after), len(before & after)) == (2, kept)
 
 
 def test_adding_a_backup_policy_replaces_no_task():
