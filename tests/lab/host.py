@@ -397,10 +397,15 @@ class Host:
     def _spec(self) -> HostSpec:
         record, groups = self.lab.record(), self.lab.cgroups
         policy = "DROP" if record.forward_drop else "ACCEPT"
+        shared = [
+            *("/dev", "/tmp", str(releases.CHECKOUT), str(self.lab.state.root)),  # noqa: S108 - where tests keep files
+            *(str(releases.cache_directory()), "/usr/lib/modules"),
+        ]
         return {
             "name": self.name,
             "directory": str(self.directory),
             "release": self._release(),
+            "shared": sorted(path for path in shared if Path(path).is_dir()),
             "cgroup_roots": groups.directories(self.name),
             "cgroup_leaves": groups.directories(self.name, "sys"),
             "cgroup_mounts": groups.mounts(),
@@ -429,15 +434,7 @@ class Host:
         python.unlink(missing_ok=True)
         python.symlink_to(prefix / "bin/python3")
         shutil.copy(Path(sys.prefix, "bin/dray"), environment / "bin")
-        shared = [
-            *("/dev", "/tmp", str(releases.CHECKOUT), str(self.lab.state.root)),  # noqa: S108 - where tests keep files
-            *(str(releases.cache_directory()), "/usr/lib/modules"),
-        ]
-        return {
-            "root": str(root),
-            "shared": sorted(path for path in shared if Path(path).is_dir()),
-            "environment": sys.prefix,
-        }
+        return {"root": str(root), "environment": sys.prefix}
 
     # --- the engine ---
 

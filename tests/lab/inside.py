@@ -21,6 +21,7 @@ import ctypes
 import errno
 import json
 import os
+import pwd
 import select
 import signal
 import stat
@@ -41,8 +42,9 @@ PR_SET_PDEATHSIG = 1
 ENGINE_ENDED = "engine-ended"  # in the host's directory, written when its engine has ended
 # Directories of the machine that a host sees through a layer of its own, kept on the host's disk.
 LAYERED = ("/etc", "/var/lib", "/var/log")
-# Likewise where dray installs itself. The whole root of a host of another release is a layer.
-INSTALL_DIRECTORIES = ("/opt", "/usr/local/bin", "/usr/local/lib")
+# Likewise where dray installs itself or stands in for Compose. The whole root of a host of another
+# release is a layer.
+INSTALL_DIRECTORIES = ("/opt", "/usr", "/root", "/home")
 # Directories of which a host sees nothing of the machine's. Docker's overlay2 cannot stack on a
 # layer, and an engine with the machine's /etc/docker/key.json has the id of the machine's engine.
 OWN_DISK = ("/etc/docker", "/var/lib/docker", "/var/lib/containerd")
@@ -145,14 +147,14 @@ def make_mounts_private() -> None:
     os.chdir("/")
 
 
-def enter_release(directory: str, release: ReleaseSpec) -> None:
+def enter_release(directory: str, release: ReleaseSpec, shared: list[str]) -> None:
     """Make another release's file system, below a layer of the host's own, the root."""
     root, layer = f"{directory}/root", f"{directory}/disk/release"
     for path in (root, f"{layer}/upper", f"{layer}/work"):
         os.makedirs(path, exist_ok=True)
     options = f"lowerdir={release['root']},upperdir={layer}/upper,workdir={layer}/work,index=off"
     mount("overlay", root, "overlay", data=options)
-    bound = [(path, path) for path in release["shared"]]
+    bound = [(path, path) for path in shared]
     for source, path in [*bound, (f"{directory}/environment", release["environment"])]:
         os.makedirs(f"{root}{path}", exist_ok=True)
         mount(source, f"{root}{path}", flags=MS_BIND | (MS_REC if path == "/dev" else 0))
@@ -164,17 +166,33 @@ def enter_release(directory: str, release: ReleaseSpec) -> None:
 
 def hide_installed_dray(directory: str) -> None:
     """Start a new host's layers with whiteouts for a bundle that the machine has installed."""
-    for path in INSTALL_DIRECTORIES:
-        upper = f"{directory}/disk{path}/upper"
-        if os.path.lexists("/opt/dray/current") and not os.path.exists(upper):
-            os.makedirs(upper)
-            os.mknod(f"{upper}/dray", stat.S_IFCHR, 0)
+    if not os.path.lexists("/opt/dray/current") or os.path.exists(f"{directory}/disk/opt"):
+        return
+    for parent in ("opt/upper", "usr/upper/local/bin", "usr/upper/local/lib"):
+        os.makedirs(f"{directory}/disk/{parent}")
+        os.mknod(f"{directory}/disk/{parent}/dray", stat.S_IFCHR, 0)
+
+
+def mount_machine_disk(directory: str, shared: list[str]) -> None:
+    """Mount the disk of a host that runs the machine's system."""
+    hide_installed_dray(directory)
+    layers = tuple(f"{layer}/" for layer in INSTALL_DIRECTORIES)
+    # A layer would keep what the host writes to these, and hide one that is a mount.
+    covered = {path: os.open(path, os.O_PATH) for path in shared if path.startswith(layers)}
+    mount_disk(directory, "")
+    for path, descriptor in covered.items():
+        os.makedirs(path, exist_ok=True)
+        mount(f"/proc/self/fd/{descriptor}", path, flags=MS_BIND | MS_REC)
+        os.close(descriptor)
+    # An import changes the Docker plugins of all users, whose homes can be anywhere.
+    for user in pwd.getpwall():
+        config = os.path.realpath(f"{user.pw_dir}/.docker")
+        if os.path.isdir(config) and not config.startswith(layers):
+            mount("tmpfs", config, "tmpfs")
 
 
 def mount_disk(directory: str, root: str) -> None:
     """Mount the host's own /run, its layers over the directories of `root`, its engine's disk."""
-    if not root:
-        hide_installed_dray(directory)
     for path in LAYERED if root else (*LAYERED, *INSTALL_DIRECTORIES):
         layer = f"{directory}/disk{path}"
         os.makedirs(f"{layer}/upper", exist_ok=True)
@@ -252,9 +270,11 @@ def init(spec: HostSpec) -> NoReturn:
     name = spec["name"].encode()
     _checked(_libc.sethostname(name, len(name)), "sethostname")
     release = spec["release"]
-    if release is not None:
-        enter_release(spec["directory"], release)
-    mount_disk(spec["directory"], release["root"] if release else "")
+    if release is None:
+        mount_machine_disk(spec["directory"], spec["shared"])
+    else:
+        enter_release(spec["directory"], release, spec["shared"])
+        mount_disk(spec["directory"], release["root"])
     mount_kernel_views(spec)
     # As systemd does. All mounts are private by now, so none becomes a peer of the machine's.
     mount("none", "/", flags=MS_REC | MS_SHARED)

@@ -16,12 +16,10 @@ class ReleaseSpec(TypedDict):
 
     Attributes:
         root: The release's file system, which is never written to.
-        shared: Directories of the machine that the host sees as they are.
         environment: Where the machine's virtual environment is; the host has its own there.
     """
 
     root: str
-    shared: list[str]
     environment: str
 
 
@@ -31,6 +29,7 @@ class HostSpec(TypedDict):
     name: str
     directory: str
     release: ReleaseSpec | None
+    shared: list[str]  # directories of the machine that the host sees as they are
     cgroup_roots: list[str]
     cgroup_leaves: list[str]
     cgroup_mounts: list[CgroupMount]

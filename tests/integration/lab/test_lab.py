@@ -126,7 +126,8 @@ def test_each_host_has_its_own_name_processes_machine_id_and_engine(lab: Lab) ->
     assert first.exec(["cat", "/proc/self/cgroup"]).stdout.strip().endswith(":/user")
     for path in ("/etc/machine-id", "/proc/sys/kernel/random/boot_id"):
         assert first.exec(["cat", path]).stdout != second.exec(["cat", path]).stdout
-    for directory in ("/etc", "/var/lib", "/var/log", "/run", "/opt", "/usr/local/bin"):
+    homes_and_programs = ("/root", "/home", "/opt", "/usr/bin", "/usr/local/bin")
+    for directory in ("/etc", "/var/lib", "/var/log", "/run", *homes_and_programs):
         first.exec(["sh", "-c", f"echo mine > {directory}/lab-test"])
         assert second.exec(["cat", f"{directory}/lab-test"], check=False).returncode == 1
         assert not Path(directory, "lab-test").exists()
