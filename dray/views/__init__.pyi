@@ -292,6 +292,7 @@ from .tags import PullOptions as PullOptions
 from .tags import PullResult as PullResult
 from .tags import PullStatus as PullStatus
 from .tags import RegistryLogin as RegistryLogin
+from .tags import SeenTag as SeenTag
 from .tags import SetTagPinsResponse as SetTagPinsResponse
 from .tags import TagPin as TagPin
 from .takeovers import ComposeAction as ComposeAction

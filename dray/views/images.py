@@ -49,11 +49,14 @@ class ImageFetch:
         platform: "linux/arm64"; empty: the node's own.
         auth: How to log in to the registry: the JSON of one entry of Docker's `auths`, at most 64
             KiB. Never in a log. Empty: without.
+        moves_tag: For a reference with a tag and a digest: the node's tag names this image
+            afterwards, as after `docker pull`. Ignored for a tenant.
     """
 
     reference: str
     platform: str = ""
     auth: bytes = field(default=b"", repr=False)
+    moves_tag: bool = False
 
 
 @dataclass(frozen=True, slots=True)

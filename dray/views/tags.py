@@ -7,8 +7,23 @@ import enum
 from dataclasses import dataclass
 
 from dray.model import ImagePin
-from dray.views.deploy import ImageProgress, LocalBuild
+from dray.views.deploy import ClientHost, ImageProgress, LocalBuild
 from dray.views.header import NO_HEADER, ResponseHeader
+
+
+@dataclass(frozen=True, slots=True)
+class SeenTag:
+    """The image that a tag named in a node's Docker when a command on the project looked.
+
+    Attributes:
+        node: The node's name.
+        content: The last 12 digits of the image's content digest.
+        seen_unix_s: When the tag was looked up.
+    """
+
+    node: str
+    content: str
+    seen_unix_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,9 +47,11 @@ class TagPin:
             unknown.
         chosen_unix_s: When a release or a pull last chose the image; only a newer one replaces it.
             0: not recorded.
-        nodes: Without `service`: the nodes whose own tag has been accounted for, so that a change
-            of it is newer than the choice. At most 16.
+        nodes: Only from earlier releases, in place of `seen_tags`: the nodes whose own tag named an
+            image of the project.
         is_from_node: A user has pulled the image on a node.
+        seen_tags: Without `service`: what the tag named on some nodes, so that a later change is
+            known to be a user's. At most 16.
     """
 
     tag: str
@@ -48,6 +65,7 @@ class TagPin:
     chosen_unix_s: float = 0.0
     nodes: tuple[str, ...] = ()
     is_from_node: bool = False
+    seen_tags: tuple[SeenTag, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,12 +106,14 @@ class PullOptions:
         ignore_buildable: Leave out the images that a service builds.
         dry_run: Only ask the registries.
         builds: The builds of the project's files.
+        host: The client's computer. If it is a node, the pull moves its tags. None: it is none.
     """
 
     only_missing: bool = False
     ignore_buildable: bool = False
     dry_run: bool = False
     builds: tuple[LocalBuild, ...] = ()
+    host: ClientHost | None = None
 
 
 class PullStatus(enum.Enum):

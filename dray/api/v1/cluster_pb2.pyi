@@ -8449,6 +8449,7 @@ class TagPin(_message.Message):
     CHOSEN_UNIX_S_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
     IS_FROM_NODE_FIELD_NUMBER: _builtins.int
+    SEEN_TAGS_FIELD_NUMBER: _builtins.int
     tag: _builtins.str
     """The tag as `dray.images.full_name` writes it, such as "nginx:latest"."""
     service: _builtins.str
@@ -8481,8 +8482,14 @@ class TagPin(_message.Message):
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Without `service`: the nodes whose own tag has been accounted for, so that a change of it is
-        newer than the choice. At most 16.
+        """Only from earlier releases, in place of `seen_tags`: the nodes whose own tag named an image of
+        the project.
+        """
+
+    @_builtins.property
+    def seen_tags(self) -> _containers.RepeatedCompositeFieldContainer[Global___SeenTag]:
+        """Without `service`: what the tag named on some nodes, so that a later change is known to be a
+        user's. At most 16.
         """
 
     def __init__(
@@ -8499,14 +8506,47 @@ class TagPin(_message.Message):
         chosen_unix_s: _builtins.float = ...,
         nodes: _abc.Iterable[_builtins.str] | None = ...,
         is_from_node: _builtins.bool = ...,
+        seen_tags: _abc.Iterable[Global___SeenTag] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["pin", b"pin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chosen_unix_s", b"chosen_unix_s", "commit", b"commit", "content", b"content", "earlier_digests", b"earlier_digests", "is_from_node", b"is_from_node", "nodes", b"nodes", "pin", b"pin", "platforms", b"platforms", "reference", b"reference", "service", b"service", "tag", b"tag"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chosen_unix_s", b"chosen_unix_s", "commit", b"commit", "content", b"content", "earlier_digests", b"earlier_digests", "is_from_node", b"is_from_node", "nodes", b"nodes", "pin", b"pin", "platforms", b"platforms", "reference", b"reference", "seen_tags", b"seen_tags", "service", b"service", "tag", b"tag"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TagPin: _TypeAlias = TagPin  # noqa: Y015
+
+@_typing.final
+class SeenTag(_message.Message):
+    """The image that a tag named in a node's Docker when a command on the project looked.
+    python: required=node,content,seen_unix_s
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    CONTENT_FIELD_NUMBER: _builtins.int
+    SEEN_UNIX_S_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """The node's name."""
+    content: _builtins.str
+    """The last 12 digits of the image's content digest."""
+    seen_unix_s: _builtins.float
+    """When the tag was looked up."""
+    def __init__(
+        self,
+        *,
+        node: _builtins.str = ...,
+        content: _builtins.str = ...,
+        seen_unix_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "node", b"node", "seen_unix_s", b"seen_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SeenTag: _TypeAlias = SeenTag  # noqa: Y015
 
 @_typing.final
 class ListTagPinsRequest(_message.Message):
@@ -8696,6 +8736,7 @@ class PullOptions(_message.Message):
     IGNORE_BUILDABLE_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     BUILDS_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
     only_missing: _builtins.bool
     """A tag that has a meaning keeps it."""
     ignore_buildable: _builtins.bool
@@ -8706,6 +8747,10 @@ class PullOptions(_message.Message):
     def builds(self) -> _containers.RepeatedCompositeFieldContainer[_deploy_pb2.LocalBuild]:
         """The builds of the project's files."""
 
+    @_builtins.property
+    def host(self) -> _deploy_pb2.ClientHost:
+        """The client's computer. If it is a node, the pull moves its tags. Absent: it is none."""
+
     def __init__(
         self,
         *,
@@ -8713,10 +8758,11 @@ class PullOptions(_message.Message):
         ignore_buildable: _builtins.bool = ...,
         dry_run: _builtins.bool = ...,
         builds: _abc.Iterable[_deploy_pb2.LocalBuild] | None = ...,
+        host: _deploy_pb2.ClientHost | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["host", b"host"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["builds", b"builds", "dry_run", b"dry_run", "ignore_buildable", b"ignore_buildable", "only_missing", b"only_missing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["builds", b"builds", "dry_run", b"dry_run", "host", b"host", "ignore_buildable", b"ignore_buildable", "only_missing", b"only_missing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

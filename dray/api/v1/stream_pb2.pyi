@@ -971,6 +971,7 @@ class ImageFetch(_message.Message):
     REFERENCE_FIELD_NUMBER: _builtins.int
     PLATFORM_FIELD_NUMBER: _builtins.int
     AUTH_FIELD_NUMBER: _builtins.int
+    MOVES_TAG_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     """The image's reference, as tasks name it."""
     platform: _builtins.str
@@ -980,16 +981,21 @@ class ImageFetch(_message.Message):
     in a log. Empty: without.
     python: no_repr
     """
+    moves_tag: _builtins.bool
+    """For a reference with a tag and a digest: the node's tag names this image afterwards, as after
+    `docker pull`. Ignored for a tenant.
+    """
     def __init__(
         self,
         *,
         reference: _builtins.str = ...,
         platform: _builtins.str = ...,
         auth: _builtins.bytes = ...,
+        moves_tag: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "platform", b"platform", "reference", b"reference"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "moves_tag", b"moves_tag", "platform", b"platform", "reference", b"reference"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
