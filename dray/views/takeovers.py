@@ -22,15 +22,15 @@ class TakeoverPhase(enum.Enum):
     STARTING = 2
     """Compose's containers have stopped, and the tasks are starting on their node."""
     DONE = 3
-    """The tasks have served. Compose's containers are kept, so it can be undone."""
+    """The tasks have served. Compose's containers are saved, so it can be undone."""
     RETURNING = 4
     """The project is being removed; then Compose's containers are started."""
     RETURNED = 5
     """The project is Compose's again."""
     CLOSING = 6
-    """Compose's stopped containers are being removed."""
+    """What was kept of Compose's containers is being deleted."""
     CLOSED = 7
-    """Compose's containers have been removed."""
+    """Nothing is left of Compose's containers."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -158,6 +158,8 @@ class Takeover:
         has_compose_names: Only for a leader of 904913595: the project has Compose's names.
         has_plugin: On its node, `docker compose` runs `dray compose` for the project.
         directory: The project's directory under Compose; empty: unknown.
+        is_saved: The node has saved Compose's containers as files and removed them, with their
+            networks.
     """
 
     project: str
@@ -178,6 +180,7 @@ class Takeover:
     has_compose_names: bool = False
     has_plugin: bool = False
     directory: str = ""
+    is_saved: bool = False
 
     @property
     def is_running(self) -> bool:
@@ -254,9 +257,18 @@ class ComposeAction(enum.Enum):
     RESUME = 5
     """Undoes that, unless a task of the project may still run."""
     REMOVE = 6
-    """Removes the containers if they are stopped, without their volumes."""
+    """Removes the containers if they are stopped, and what was saved of them, without their
+    volumes.
+    """
     READ = 7
     """Reports what is at `path`."""
+    SAVE = 8
+    """Saves the stopped containers as files, and removes them; RESUME creates them again.
+
+    An older node refuses this and the next action, and nothing else.
+    """
+    CHECK = 9
+    """Refuses if RESUME could not create a container that ran."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,9 +66,11 @@ def describe_way_back(takeover: Takeover) -> list[str]:
     """Return what a user must know once a project has been taken over."""
     project, node = takeover.project, takeover.node
     way_back = (
-        f"the way back: `dray import compose {project} --undo` starts Compose's stopped containers "
-        "on the current data. It ends when a volume is replicated or moved, which removes them"
+        f"the way back: `dray import compose {project} --undo` runs Compose's containers again, "
+        "on the current data. It ends when a volume is deleted, replicated or moved"
     )
+    if takeover.problem:
+        way_back += f". Until they can be saved, they hold their volumes: {takeover.problem}"
     if takeover.closing_reason:
         way_back = f"Compose's containers are not kept for a way back: {takeover.closing_reason}"
     scripts = (

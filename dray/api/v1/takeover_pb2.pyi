@@ -36,15 +36,15 @@ class _TakeoverPhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Takeove
     TAKEOVER_PHASE_STARTING: _TakeoverPhase.ValueType  # 2
     """Compose's containers have stopped, and the tasks are starting on their node."""
     TAKEOVER_PHASE_DONE: _TakeoverPhase.ValueType  # 3
-    """The tasks have served. Compose's containers are kept, so it can be undone."""
+    """The tasks have served. Compose's containers are saved, so it can be undone."""
     TAKEOVER_PHASE_RETURNING: _TakeoverPhase.ValueType  # 4
     """The project is being removed; then Compose's containers are started."""
     TAKEOVER_PHASE_RETURNED: _TakeoverPhase.ValueType  # 5
     """The project is Compose's again."""
     TAKEOVER_PHASE_CLOSING: _TakeoverPhase.ValueType  # 6
-    """Compose's stopped containers are being removed."""
+    """What was kept of Compose's containers is being deleted."""
     TAKEOVER_PHASE_CLOSED: _TakeoverPhase.ValueType  # 7
-    """Compose's containers have been removed."""
+    """Nothing is left of Compose's containers."""
 
 class TakeoverPhase(_TakeoverPhase, metaclass=_TakeoverPhaseEnumTypeWrapper):
     """python module: dray.views.takeovers
@@ -60,15 +60,15 @@ TAKEOVER_PHASE_STOPPING: TakeoverPhase.ValueType  # 1
 TAKEOVER_PHASE_STARTING: TakeoverPhase.ValueType  # 2
 """Compose's containers have stopped, and the tasks are starting on their node."""
 TAKEOVER_PHASE_DONE: TakeoverPhase.ValueType  # 3
-"""The tasks have served. Compose's containers are kept, so it can be undone."""
+"""The tasks have served. Compose's containers are saved, so it can be undone."""
 TAKEOVER_PHASE_RETURNING: TakeoverPhase.ValueType  # 4
 """The project is being removed; then Compose's containers are started."""
 TAKEOVER_PHASE_RETURNED: TakeoverPhase.ValueType  # 5
 """The project is Compose's again."""
 TAKEOVER_PHASE_CLOSING: TakeoverPhase.ValueType  # 6
-"""Compose's stopped containers are being removed."""
+"""What was kept of Compose's containers is being deleted."""
 TAKEOVER_PHASE_CLOSED: TakeoverPhase.ValueType  # 7
-"""Compose's containers have been removed."""
+"""Nothing is left of Compose's containers."""
 Global___TakeoverPhase: _TypeAlias = TakeoverPhase  # noqa: Y015
 
 class _ComposeAction:
@@ -90,9 +90,15 @@ class _ComposeActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Compose
     COMPOSE_ACTION_RESUME: _ComposeAction.ValueType  # 5
     """Undoes that, unless a task of the project may still run."""
     COMPOSE_ACTION_REMOVE: _ComposeAction.ValueType  # 6
-    """Removes the containers if they are stopped, without their volumes."""
+    """Removes the containers if they are stopped, and what was saved of them, without their volumes."""
     COMPOSE_ACTION_READ: _ComposeAction.ValueType  # 7
     """Reports what is at `path`."""
+    COMPOSE_ACTION_SAVE: _ComposeAction.ValueType  # 8
+    """Saves the stopped containers as files, and removes them; RESUME creates them again. An older
+    node refuses this and the next action, and nothing else.
+    """
+    COMPOSE_ACTION_CHECK: _ComposeAction.ValueType  # 9
+    """Refuses if RESUME could not create a container that ran."""
 
 class ComposeAction(_ComposeAction, metaclass=_ComposeActionEnumTypeWrapper):
     """What a `ComposeCommand` does. Each may be repeated."""
@@ -110,9 +116,15 @@ COMPOSE_ACTION_STOP: ComposeAction.ValueType  # 4
 COMPOSE_ACTION_RESUME: ComposeAction.ValueType  # 5
 """Undoes that, unless a task of the project may still run."""
 COMPOSE_ACTION_REMOVE: ComposeAction.ValueType  # 6
-"""Removes the containers if they are stopped, without their volumes."""
+"""Removes the containers if they are stopped, and what was saved of them, without their volumes."""
 COMPOSE_ACTION_READ: ComposeAction.ValueType  # 7
 """Reports what is at `path`."""
+COMPOSE_ACTION_SAVE: ComposeAction.ValueType  # 8
+"""Saves the stopped containers as files, and removes them; RESUME creates them again. An older
+node refuses this and the next action, and nothing else.
+"""
+COMPOSE_ACTION_CHECK: ComposeAction.ValueType  # 9
+"""Refuses if RESUME could not create a container that ran."""
 Global___ComposeAction: _TypeAlias = ComposeAction  # noqa: Y015
 
 @_typing.final
@@ -141,6 +153,7 @@ class Takeover(_message.Message):
     HAS_COMPOSE_NAMES_FIELD_NUMBER: _builtins.int
     HAS_PLUGIN_FIELD_NUMBER: _builtins.int
     DIRECTORY_FIELD_NUMBER: _builtins.int
+    IS_SAVED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project's name, in Compose and in the cluster."""
     node_id: _builtins.bytes
@@ -167,6 +180,8 @@ class Takeover(_message.Message):
     """On its node, `docker compose` runs `dray compose` for the project."""
     directory: _builtins.str
     """The project's directory under Compose; empty: unknown."""
+    is_saved: _builtins.bool
+    """The node has saved Compose's containers as files and removed them, with their networks."""
     @_builtins.property
     def containers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ComposeContainer]:
         """Compose's containers as they were before, without their `setup`; at most 500."""
@@ -208,10 +223,11 @@ class Takeover(_message.Message):
         has_compose_names: _builtins.bool = ...,
         has_plugin: _builtins.bool = ...,
         directory: _builtins.str = ...,
+        is_saved: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "closing_reason", b"closing_reason", "completed_jobs", b"completed_jobs", "containers", b"containers", "directories", b"directories", "directory", b"directory", "failure", b"failure", "has_compose_names", b"has_compose_names", "has_plugin", b"has_plugin", "hostnames", b"hostnames", "log_tail", b"log_tail", "node", b"node", "node_id", b"node_id", "phase", b"phase", "problem", b"problem", "project", b"project", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "closing_reason", b"closing_reason", "completed_jobs", b"completed_jobs", "containers", b"containers", "directories", b"directories", "directory", b"directory", "failure", b"failure", "has_compose_names", b"has_compose_names", "has_plugin", b"has_plugin", "hostnames", b"hostnames", "is_saved", b"is_saved", "log_tail", b"log_tail", "node", b"node", "node_id", b"node_id", "phase", b"phase", "problem", b"problem", "project", b"project", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

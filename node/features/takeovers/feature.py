@@ -119,6 +119,10 @@ async def _serve(
                         await _update_plugin(node, engine, command)
                     finally:
                         await handover.resume()
+                case ComposeAction.SAVE:
+                    await handover.saved.save()
+                case ComposeAction.CHECK:
+                    await handover.saved.check_restorable()
                 case ComposeAction.REMOVE:
                     await handover.remove()
                 case _:

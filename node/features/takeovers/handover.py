@@ -20,6 +20,7 @@ from dray.model import PortProtocol, PublishedPort
 from dray.node.daemon.container_names import give_name
 from dray.node.daemon.node import Node
 from dray.node.features.takeovers.inspection import read_listening_ports
+from dray.node.features.takeovers.saved_containers import SavedContainers
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_LAST_USED,
     build_adoption_labels,
@@ -54,6 +55,7 @@ class Handover:
         self._engine = engine
         self._project = project
         self._containers = containers
+        self.saved = SavedContainers(node, engine, project, containers)
 
     async def stop(self) -> None:
         """Return once no container of the project runs, and no reboot would start one."""
@@ -75,10 +77,10 @@ class Handover:
         await self._for_journals(self._node.journals.recover)
 
     async def resume(self) -> None:
-        """Give the containers their restart policies and names, and start those that ran."""
+        """Bring the containers back with their restart policies and names; start those that ran."""
         await self.check_no_task_runs()
+        self._containers, problems = await self.saved.restore()
         await self._node.journals.prepare_restart([c.container_id for c in self._containers])
-        problems = []
         for container in self._containers:
             try:
                 await self._engine.set_restart_policy(
@@ -95,13 +97,16 @@ class Handover:
             raise FailedPrecondition("; ".join(problems[:3]))
 
     async def remove(self) -> None:
-        """Remove the containers; the engine refuses one that runs."""
+        """Remove the containers and what was saved of them; the engine refuses one that runs."""
         for container in self._containers:
             await self._engine.remove(container.container_id)
+        await self.saved.discard()
 
     async def _restore_name(self, container: ComposeContainer) -> list[str]:
         """Take a container's name back from its task; return the problem, if there is one."""
         name, key = container.name, container.container_id
+        if await self._engine.inspect(key) is None:
+            return []
         try:
             if await give_name(self._engine, key, name, self._project):
                 return []

@@ -5,9 +5,10 @@ They are no tasks, so `Runtime` does not know them: it starts no container twice
 
 from __future__ import annotations
 
+import contextlib
 import json
 import math
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -88,6 +89,64 @@ class ComposeEngine:
     async def remove(self, container_id: str) -> None:
         """Remove a stopped container, and keep its anonymous volumes."""
         await self._call("DELETE", container_id, "")
+
+    async def create(self, name: str, body: EngineJson) -> str:
+        """Create a container, and return its id."""
+        created = await self._client.call(
+            "POST", "/containers/create", query={"name": name}, body=body, blames_request=True
+        )
+        return str(created["Id"])
+
+    @contextlib.asynccontextmanager
+    async def export(self, container_id: str) -> AsyncIterator[AsyncIterator[bytes]]:
+        """Read a container's files, without those of its mounts, as a tar stream."""
+        async with self._client.stream("GET", f"/containers/{container_id}/export") as stream:
+            if stream.status >= 400:
+                raise EngineApiError(stream.status, await stream.read_error_message())
+            yield stream.iter_body()
+
+    async def unpack(self, container_id: str, chunks: AsyncIterator[bytes]) -> None:
+        """Unpack a tar stream at a container's root; a file may replace a directory."""
+        async with self._client.stream(
+            "PUT",
+            f"/containers/{container_id}/archive",
+            query={"path": "/"},
+            headers={"Content-Type": "application/x-tar"},
+            upload=chunks,
+        ) as stream:
+            if stream.status >= 400:
+                raise EngineApiError(stream.status, await stream.read_error_message())
+
+    async def inspect_network(self, name: str) -> EngineJson | None:
+        """Return a network's description; None: it does not exist."""
+        try:
+            details: EngineJson = await self._client.call(
+                "GET", f"/networks/{quote_path_segment(name)}"
+            )
+        except EngineApiError as error:
+            if error.status != 404:
+                raise
+            return None
+        return details
+
+    async def create_network(self, body: EngineJson) -> None:
+        """Create a network."""
+        await self._client.call("POST", "/networks/create", body=body, blames_request=True)
+
+    async def remove_network(self, network_id: str) -> None:
+        """Remove a network; the engine refuses one with running containers."""
+        await self._client.call("DELETE", f"/networks/{network_id}", blames_request=True)
+
+    async def connect(self, container_id: str, network: str, endpoint: EngineJson) -> None:
+        """Add a network to a container."""
+        path = f"/networks/{quote_path_segment(network)}/connect"
+        body = {"Container": container_id, "EndpointConfig": endpoint}
+        await self._client.call("POST", path, body=body, blames_request=True)
+
+    async def disconnect(self, container_id: str, network: str) -> None:
+        """Take a network from a container."""
+        path = f"/networks/{quote_path_segment(network)}/disconnect"
+        await self._client.call("POST", path, body={"Container": container_id}, blames_request=True)
 
     def close(self) -> None:
         """End all connections."""

@@ -56,6 +56,7 @@ from dray.views.text import join_truncated
 NODES_MAX: Final = 200
 LIST_TIMEOUT_S: Final = 5.0
 READ_TIMEOUT_S: Final = 20.0
+CHECK_TIMEOUT_S: Final = 15.0
 INSPECT_TIMEOUT_S: Final = 60.0
 START_TIMEOUT_S: Final = 150.0  # of the whole call
 TIMEOUT_S_MAX: Final = 86_400.0
@@ -284,6 +285,7 @@ class TakeoverHandlers(Handlers):
                     f"Compose's containers would start on old data: {error.message}",
                     hint="`dray volume cp` copies the current data out",
                 ) from None
+            await self._check_restorable(takeover)
         return await self._writer.commit_or_dry_run(
             request,
             lambda snapshot, call: end_takeover(
@@ -291,6 +293,24 @@ class TakeoverHandlers(Handlers):
             ),
             is_large=True,
         )
+
+    async def _check_restorable(self, takeover: Takeover) -> None:
+        """Refuse an undo that would stop the project, and then could not start Compose's."""
+        if find_closing_reason(self._environment.mirror.snapshot, takeover):
+            return  # the write gives that reason
+        command = ComposeCommand(ComposeAction.CHECK, takeover.project, takeover.containers)
+        try:
+            await send_command(self._environment.relays, takeover.node_id, command, CHECK_TIMEOUT_S)
+        except FailedPrecondition as error:
+            raise FailedPrecondition(
+                f"the import of {takeover.project} cannot be undone on {takeover.node}: "
+                f"{error.message}",
+                hint='nothing was stopped. The guide "Return to Docker Compose" needs no old '
+                "containers",
+            ) from None
+        except DrayError:
+            if takeover.is_saved:  # otherwise the node may be of a release that keeps them
+                raise
 
 
 def _describe_plugin(takeover: Takeover, plugin: PluginReport | None) -> list[str]:

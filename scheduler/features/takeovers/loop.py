@@ -45,6 +45,7 @@ from dray.views import (
 POLL_INTERVAL_S: Final = 0.25
 IDLE_INTERVAL_S: Final = 60.0
 RETRY_INTERVAL_S: Final = 1.0
+SAVE_RETRY_INTERVAL_S: Final = 60.0
 FAILING_TIMEOUT_S: Final = 30.0  # a service may crash until its database accepts connections
 RESUME_ATTEMPTS_MAX: Final = 3
 RETENTION_S: Final = 30 * 86_400.0  # of a takeover whose project is gone
@@ -85,6 +86,8 @@ class TakeoverLoop:
         if takeover.is_running or takeover.phase is TakeoverPhase.CLOSING:
             return True
         if takeover.keeps_containers and progress.find_closing_reason(snapshot, takeover):
+            return True
+        if takeover.phase is TakeoverPhase.DONE and not takeover.is_saved:
             return True
         age_s = self._environment.clock.unix_s() - takeover.started_unix_s
         if takeover.project in snapshot.projects or age_s <= RETENTION_S:
@@ -128,13 +131,15 @@ class TakeoverLoop:
             if not is_node_removed:
                 await self._send(takeover, ComposeAction.REMOVE)
             closed = replace(takeover, phase=TakeoverPhase.CLOSED, containers=(), problem="")
-            text = f"Compose's stopped containers were removed: {takeover.closing_reason}"
+            text = f"Compose's containers are no longer kept: {takeover.closing_reason}"
             await self._store(takeover, closed, text)
         elif takeover.keeps_containers and (
             why := progress.find_closing_reason(snapshot, takeover)
         ):
             closing = replace(takeover, phase=TakeoverPhase.CLOSING, closing_reason=why)
             await self._store(takeover, closing)
+        elif takeover.phase is TakeoverPhase.DONE and not takeover.is_saved:
+            await self._save_later(takeover)
         else:
             await self._commit(snapshot, takeover, [Delete(takeover_key(takeover.project))])
 
@@ -176,7 +181,7 @@ class TakeoverLoop:
                 why = progress.find_closing_reason(state.snapshot, takeover)
                 phase = TakeoverPhase.CLOSING if why else TakeoverPhase.DONE
                 done = replace(takeover, phase=phase, closing_reason=why)
-                await self._store(takeover, done, text)
+                await self._store(takeover, done if why else await self._save(done), text)
                 return
             failing_since_s = {n: failing_since_s.get(n, waited_s) for n in services.failing}
             lasting = (n for n, s in failing_since_s.items() if waited_s - s >= FAILING_TIMEOUT_S)
@@ -187,6 +192,26 @@ class TakeoverLoop:
         name = min(pending, key=lambda name: (name not in failing_since_s, stages[name]))
         failure = f"{name} does not serve after {takeover.timeout_s:g} s: {pending[name]}"
         await self._return(takeover, failure, name)
+
+    async def _save(self, takeover: Takeover) -> Takeover:
+        """Have the node replace Compose's containers by files; return the takeover after that."""
+        try:
+            await self._send(takeover, ComposeAction.SAVE)
+        except DrayError as error:
+            # A node that is down is reported anyway, and an older one will be upgraded.
+            problem = f"{takeover.node}: {error.message}" if _is_refusal(error) else ""
+            return replace(takeover, problem=problem[:_TEXT_CHARS_MAX])
+        return replace(takeover, is_saved=True, problem="")
+
+    async def _save_later(self, takeover: Takeover) -> None:
+        """Save what an earlier release or a failure has left; an attempt may read whole images."""
+        mirror, clock = self._environment.mirror, self._environment.clock
+        await self._store(takeover, after := await self._save(takeover))
+        async for _ in poll(clock, RETRY_INTERVAL_S, SAVE_RETRY_INTERVAL_S):
+            snapshot = mirror.snapshot
+            is_changed = snapshot.takeovers.get(after.project) != after
+            if after.is_saved or is_changed or progress.find_closing_reason(snapshot, after):
+                return
 
     async def _return(self, takeover: Takeover, failure: str, service: str = "") -> None:
         """Remove the project, and store why."""

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from dray.api.v1.cluster_pb2 import EndTakeoverRequest
 from dray.client import Write
 from dray.cluster.directories import make_directory_volume_name
 from dray.errors import AlreadyExists, FailedPrecondition, Unavailable
@@ -32,6 +33,7 @@ from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.commands.core.projects import ApplyRequest
 from dray.scheduler.features.takeovers import loop
 from dray.scheduler.features.takeovers.core import progress, writes
+from dray.scheduler.features.takeovers.feature import TakeoverHandlers
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile import CreateTask, reconcile
 from dray.scheduler.store.core.codec import encode
@@ -300,6 +302,41 @@ async def test_finish_removes_the_compose_containers_under_a_new_leader_and_prev
         await rig.wait(TakeoverPhase.CLOSED)
         assert (await run_command(rig.made, "import", "compose", "shop", "--finish", "-y"))[0] == 0
         assert (rig.snapshot.services, ComposeAction.RESUME in rig.actions) == (services, False)
+
+
+async def test_an_import_is_done_only_after_composes_containers_were_saved():
+    """A script may delete a volume as soon as the command returns."""
+    async with two_nodes() as rig:
+        await rig.take_over()
+        assert (rig.snapshot.takeovers["shop"].is_saved, rig.actions[-1]) == (
+            True,
+            ComposeAction.SAVE,
+        )
+
+
+async def test_containers_that_were_not_saved_are_saved_later(monkeypatch):
+    """Such as those of an earlier release. The failure is reported, and fails no import."""
+    monkeypatch.setattr(loop, "SAVE_RETRY_INTERVAL_S", 0.02)
+    async with two_nodes() as rig:
+        rig.errors[ComposeAction.SAVE] = [FailedPrecondition("the disk is full")]
+        await rig.start()
+        await rig.change(phase=TakeoverPhase.DONE)
+        await rig.begin_term()
+        assert not (await rig.wait(TakeoverPhase.DONE, has_problem=True)).is_saved
+        rig.errors.clear()
+        assert (await rig.wait(TakeoverPhase.DONE)).is_saved
+
+
+@pytest.mark.parametrize("error", [FailedPrecondition("it was deleted"), Unavailable("it is down")])
+async def test_an_undo_stops_nothing_unless_the_node_can_create_the_containers(error):
+    """The project would be down, under dray and under Compose."""
+    async with two_nodes() as rig:
+        await rig.take_over()
+        rig.errors[ComposeAction.CHECK] = [error]
+        handlers = rig.made.first.app.get(TakeoverHandlers)
+        with pytest.raises(type(error), match=error.message):
+            await handlers.end_takeover(EndTakeoverRequest(project="shop", is_undo=True))
+        assert not rig.snapshot.projects["shop"].is_removing
 
 
 async def test_the_result_of_undoing_an_old_import_is_kept():

@@ -90,12 +90,12 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         assert _is_served(cluster, host)
         site.write("docker-compose.yml", COMPOSE)
 
-        host.exec(["docker", "exec", "the-db", "sh", "-c", "echo mark >/anonymous/log"])
+        host.exec(["docker", "exec", "the-db", "sh", "-c", "echo mark | tee /key >/anonymous/log"])
         hostname = host.exec(["docker", "exec", "the-db", "hostname"]).stdout
         _commit_to_journal(site, "the-db", tmp_path / "compose.db")
         _import_with_interruptions(cluster, site, command)
         assert cluster.dray("exec", "site/db", "hostname") == hostname
-        assert set(site.list_states().values()) == {("exited", "no")}
+        assert not site.list_states()
         assert _is_served(cluster, host)
         assert cluster.dray("exec", "site/db", "cat", "/anonymous/log") == "mark\nstarted\n"
         assert cluster.dray("exec", "site/db", "grep", "-c", "seeded", "/data/log") == "1\n"
@@ -107,12 +107,14 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         cluster.dray("exec", "site/db", "sh", "-c", "echo later >/anonymous/log")
         _commit_to_journal(site, "the-db", tmp_path / "task.db")
         _check_old_scripts(cluster, site)
+        host.exec(["docker", "system", "prune", "--all", "--force"])
         cluster.dray(*command, "--undo", limit_s=120.0)
         assert host.exec(["test", "-e", str(ComposePlugin().path)], check=False).returncode
-        assert site.list_states() == UNDER_COMPOSE
+        stopped = {"seed": ("created", "no"), "report": ("created", "always")}
+        assert site.list_states() == UNDER_COMPOSE | stopped
         assert _is_served(cluster, host)
-        log = host.exec(["docker", "exec", "the-db", "cat", "/anonymous/log"]).stdout
-        assert log == "later\nstarted\n"
+        log = host.exec(["docker", "exec", "the-db", "cat", "/anonymous/log", "/key"]).stdout
+        assert log == "later\nstarted\nmark\n"
         for suffix in ("", "-wal"):
             host.exec(["docker", "cp", f"the-db:/app.db{suffix}", f"{tmp_path}/now.db{suffix}"])
         assert count_rows(tmp_path / "now.db") == 20
@@ -130,8 +132,10 @@ def _check_old_scripts(cluster: Cluster, site: ComposeProject) -> None:
     assert host.exec(["docker", "exec", "the-db", "env"]).stdout.count("DRAY_SERVICE=db\n")
     refused = host.exec(["docker", "compose", "-p", "site", "start"], check=False)
     assert "dray login" in refused.stderr
-    old = host.exec(["docker", "ps", "-aqf", "label=com.docker.compose.service=report"]).stdout
-    host.exec(["docker", "start", old.strip()])
+    labels = {"project": "site", "service": "report", "oneoff": "False"}
+    flags = [f"--label=com.docker.compose.{key}={value}" for key, value in labels.items()]
+    flags += ["--restart=always", "--volume=site_reports:/reports"]
+    host.exec(["docker", "run", "-d", *flags, "dray-test/busybox:1", "sleep", "1d"])
     cluster.wait(lambda: "beside dray's" in cluster.try_dray("status")[1], "it is reported")
     assert site.list_states()["report"] == ("exited", "no")
 

@@ -100,6 +100,8 @@ COMMANDS = {
     "POST /networks/create": lambda node, _: node.network.create(NETWORK),
     "DELETE network": lambda node, _: node.network.remove(),
     "POST network/connect": reconnect,
+    "POST network/disconnect": lambda node, key: node.compose.disconnect(key, "blog"),
+    "GET container/export": lambda node, key: read_all(node.compose.export(key)),
 }
 ROWS = (*TASK_CALLS, *NODE_CALLS, *COMMANDS)
 

@@ -45,6 +45,7 @@ class Server:
         self.agent = SimpleNamespace(has_adopted_containers=True, tasks=SimpleNamespace(states={}))
         self.journals = JournalKeeper(runtime, root / "journals", Mock())
         self.clock, self.cluster_id = self, CLUSTER_ID
+        self.settings = SimpleNamespace(data_dir=root)
         self.add("db")
         self.add("web")
 
