@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Protocol
 
+from dray.contexts.saved_context import NODE_LOGIN_DIRECTORY
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition
 from dray.host.core.units import VPN_DROP_IN
 from dray.host.layout import HostLayout
@@ -289,6 +290,7 @@ def existing_dray_paths(layout: HostLayout) -> list[Path]:
     """Return the existing files and directories that belong to dray."""
     units = layout.root / "etc/systemd/system"
     paths = [layout.data_directory, layout.root / "var/lib/private/dray"]
+    paths.append(layout.root / NODE_LOGIN_DIRECTORY.relative_to("/"))
     kinds = ("service", "service.d", "socket", "socket.d")
     names = [
         name

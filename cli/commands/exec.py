@@ -126,7 +126,7 @@ async def _run_detached(client: Client, start: ExecStart) -> int:
     return 0
 
 
-def _resolve_environment(args: argparse.Namespace, context: Context) -> tuple[str, ...]:
+def resolve_environment(args: argparse.Namespace, context: Context) -> tuple[str, ...]:
     """Return the variables of `-e`; a bare name takes its value from here, if it has one."""
     known = {} if all("=" in entry for entry in args.env) else read_variables(args, context)
     entries = (f"{entry}={known[entry]}" if entry in known else entry for entry in args.env)
@@ -143,7 +143,7 @@ def _build_exec_request(args: argparse.Namespace, context: Context, has_tty: boo
         tuple(args.command),
         user=args.user,
         working_dir=args.workdir,
-        environment=_resolve_environment(args, context),
+        environment=resolve_environment(args, context),
         tty=has_tty,
         stdin=args.has_stdin and not args.detach,
         privileged=args.privileged,

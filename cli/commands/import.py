@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 EXAMPLES = {
     "dray import compose": "take over the running project of this directory's compose.yaml",
     "dray import compose shop": "the same, with the files that Compose used on the server",
+    "dray import compose shop --login": "let the server's scripts use a project imported earlier",
     "dray import compose shop --undo": "let Compose run it again",
     "dray import swarm": "write Compose files and a migration plan; change nothing",
     "dray import swarm shop --apply": "migrate the stack shop",
@@ -99,6 +100,12 @@ def _add_compose_arguments(parser: argparse.ArgumentParser) -> None:
         "--no-plugin",
         action="store_true",
         help="do not make `docker compose` on the node run `dray compose` for this project",
+    )
+    parser.add_argument(
+        "--login",
+        action=argparse.BooleanOptionalAction,
+        help="leave a login for this project to the users of Docker's socket on the node, also "
+        "after an import (default: yes on a manager; ask on a worker)",
     )
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     add_timeout_flag(

@@ -26,6 +26,8 @@ def describe_permissions(user: User) -> str:
             return f"do everything{within}"
         case Role.OPERATOR:
             return "manage nodes, and look at everything but secrets"
+        case Role.DEPLOYER if user.node_id:
+            return f"see and change only {', '.join(user.projects)}, as a user of Docker's socket"
         case Role.DEPLOYER:
             projects = ", ".join(user.projects) or "(none)"
             return f"change the projects {projects}{within} and look at the others"

@@ -49,6 +49,7 @@ class TakeoverCalls(UnaryCalls):
         registry_credentials: Mapping[str, bytes] | None = None,
         source: ProjectSource | None = None,
         omits_plugin: bool = False,
+        leaves_login: bool | None = None,
     ) -> views.StartTakeoverResponse:
         """Deploy a project in place of its containers of `docker compose`; does not wait.
 
@@ -65,6 +66,8 @@ class TakeoverCalls(UnaryCalls):
                 `apply_project`.
             source: The files that the project was loaded from, as in `apply_project`.
             omits_plugin: Do not make `docker compose` on the node run `dray compose`.
+            leaves_login: Leave a login on the node for the users of its Docker socket. None: do so
+                on a manager, and refuse the takeover on a worker.
         """
         request = cluster_pb2.StartTakeoverRequest(
             project=to_proto(project, spec_pb2.ProjectSpec),
@@ -75,6 +78,8 @@ class TakeoverCalls(UnaryCalls):
             timeout_s=timeout_s,
             accepts_differences=accepts_differences,
             omits_plugin=omits_plugin,
+            omits_login=leaves_login is False,
+            accepts_login=leaves_login is True,
         )
         for registry, auth in sorted((registry_credentials or {}).items()):
             request.registry_credentials.add(registry=registry, auth=auth)
@@ -86,6 +91,18 @@ class TakeoverCalls(UnaryCalls):
         """Return a project's latest takeover."""
         request = cluster_pb2.GetTakeoverRequest(project=project)
         return await self._call(request, views.GetTakeoverResponse)
+
+    async def set_node_login(
+        self, project: str, write: Write = DEFAULT_WRITE, *, is_granted: bool
+    ) -> views.SetNodeLoginResponse:
+        """Add an imported project to the login of its node, or remove it."""
+        request = cluster_pb2.SetNodeLoginRequest(project=project, is_granted=is_granted)
+        return await self._call_write(request, write, views.SetNodeLoginResponse)
+
+    async def issue_node_login(self, certificate_request: bytes) -> views.IssueNodeLoginResponse:
+        """Return a certificate for the login of the node that this client authenticates as."""
+        request = cluster_pb2.IssueNodeLoginRequest(certificate_request=certificate_request)
+        return await self._call(request, views.IssueNodeLoginResponse)
 
     async def end_takeover(
         self, project: str, write: Write = DEFAULT_WRITE, *, is_undo: bool

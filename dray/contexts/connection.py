@@ -12,6 +12,7 @@ from dray.client import Client
 from dray.clock import SystemClock
 from dray.contexts import renewal
 from dray.contexts.managers import list_managers
+from dray.contexts.saved_context import NODE_CONTEXT
 from dray.contexts.store import ContextStore, config_directory
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 
@@ -78,6 +79,9 @@ async def _save_new_managers(
 
 
 def _expired_login_error(saved: SavedContext) -> DrayError:
+    if saved.name == NODE_CONTEXT:
+        hint = "the node's daemon renews it while it reaches a manager; see `dray doctor`"
+        return FailedPrecondition(f"the login {saved.user} has expired", hint=hint)
     return FailedPrecondition(
         f"the login of {saved.user} at the cluster {saved.name} has expired",
         hint=f"log in again: `dray login {saved.hosts[0]} --name {saved.name}`, with a token "

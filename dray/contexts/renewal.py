@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.addresses import ADDRESSES_MAX
 from dray.contexts.managers import list_managers
-from dray.contexts.saved_context import SavedContext
+from dray.contexts.saved_context import NODE_CONTEXT, SavedContext
 from dray.contexts.store import ContextStore
 
 if TYPE_CHECKING:
@@ -32,8 +32,9 @@ _LAST_ATTEMPT_FILE: Final = "renewing"  # its mtime is the time of the last atte
 
 
 def is_renewal_due(saved: SavedContext, now_unix_s: float) -> bool:
-    """Return whether a context should be renewed."""
-    return saved.cert_expires_unix_s - now_unix_s <= RENEW_BEFORE_EXPIRY_S
+    """Return whether a context should be renewed; a node renews its own."""
+    is_old = saved.cert_expires_unix_s - now_unix_s <= RENEW_BEFORE_EXPIRY_S
+    return is_old and saved.name != NODE_CONTEXT
 
 
 def is_outside_validity_period(saved: SavedContext, now_unix_s: float) -> bool:

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from dray.addresses import HostPort
+
+NODE_CONTEXT: Final = "@node"
+"""The context that a node keeps for its imported projects. No user's can have this name."""
+NODE_LOGIN_DIRECTORY: Final = Path("/var/lib/dray-login")
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,8 @@
 
 A context (`dray.contexts.store`) holds both a cluster's address and the user's credentials, so
 it applies entirely or not at all: naming another cluster or certificate disables it. A deploy key
-in `DRAY_DEPLOY_KEY` takes the place of the context, unless `--context` names one.
+in `DRAY_DEPLOY_KEY` takes the place of the context, unless `--context` names one. Where nothing
+names a cluster, the login that an import has left on this node applies.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from dray.addresses import HostPort, parse_host_ports
 from dray.cluster.ports import API_PORT
-from dray.contexts.saved_context import SavedContext
-from dray.contexts.store import ContextStore, config_directory
+from dray.contexts.saved_context import NODE_CONTEXT, SavedContext
+from dray.contexts.store import ContextStore, config_directory, has_node_context
 from dray.errors import DrayError, UsageError
 
 if TYPE_CHECKING:
@@ -127,12 +128,17 @@ class ConnectionSettings:
             for name in _ENV_VARIABLE_BY_SETTING
             if flags.get(name) is not None
         }
+        from_file = _read_config_file(environ)
         saved = key_login = None
         if environ.get("DRAY_DEPLOY_KEY") and "context" not in from_flags:
             key_login, problem = _load_deploy_key(environ)
         else:
             contexts = ContextStore(config_directory(environ))
             saved, problem = _select_saved_context(from_flags, from_environment, contexts)
+            is_named = (from_file | from_environment | from_flags).keys() - {"format"}
+            if not (saved or problem or is_named) and has_node_context():
+                named = {"context": (NODE_CONTEXT, "")}
+                saved, problem = _select_saved_context(named, {}, contexts)
         if key_login is not None:
             hosts = ",".join(map(str, key_login.credential.hosts))
             from_environment.setdefault("host", (hosts, "DRAY_DEPLOY_KEY"))
@@ -143,7 +149,7 @@ class ConnectionSettings:
                 if "context" in from_flags
                 else from_context | from_environment
             )
-        values = _read_config_file(environ) | from_environment | from_flags
+        values = from_file | from_environment | from_flags
         return cls(
             **_parse_connection_fields(values),
             **cls._parse_extra_fields(values, flags, environ),

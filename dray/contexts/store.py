@@ -2,6 +2,7 @@
 
     ~/.config/dray/context                  name of the current context
     ~/.config/dray/contexts/NAME/           context.toml, cert.pem, key.pem, ca.pem
+    /var/lib/dray-login/                    the same for `@node`, which only the node daemon writes
 
 Every command reads the current context at startup, so this module avoids importing `cryptography`:
 the certificate's expiry time is stored in `context.toml`.
@@ -17,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.addresses import ADDRESSES_MAX, parse_host_ports
-from dray.contexts.saved_context import SavedContext
+from dray.contexts.saved_context import NODE_CONTEXT, NODE_LOGIN_DIRECTORY, SavedContext
 from dray.errors import DrayError, FailedPrecondition, UsageError
 from dray.utils.atomic_files import write_file
 
@@ -64,6 +65,8 @@ class ContextStore:
         Raises:
             UsageError: There is none of this name, or its file is damaged.
         """
+        if name == NODE_CONTEXT:
+            return _read_node_context()
         path = self._contexts_directory / name / _CONTEXT_FILE
         try:
             if not _CONTEXT_NAME_PATTERN.fullmatch(name):
@@ -114,7 +117,7 @@ class ContextStore:
             write_file(new_directory / "cert.pem", certificate)
             write_file(new_directory / "key.pem", private_key)
             write_file(new_directory / "ca.pem", authorities)
-            write_file(new_directory / _CONTEXT_FILE, _serialize_context(saved))
+            write_file(new_directory / _CONTEXT_FILE, serialize_context(saved))
             with contextlib.suppress(FileNotFoundError):
                 target.rename(Path(staging, "old"))
             new_directory.rename(target)
@@ -130,7 +133,7 @@ class ContextStore:
                 write_file(saved.directory / _PREVIOUS_CERT_FILE, old)
         write_file(saved.ca_path, authorities)
         write_file(saved.cert_path, certificate)
-        write_file(saved.directory / _CONTEXT_FILE, _serialize_context(saved))
+        write_file(saved.directory / _CONTEXT_FILE, serialize_context(saved))
 
     def add_scheduler_addresses(self, name: str, addresses: Sequence[str]) -> None:
         """Add running schedulers to a context, so that it works when its first one is lost.
@@ -140,13 +143,15 @@ class ContextStore:
         """
         from dataclasses import replace
 
+        if name == NODE_CONTEXT:
+            return
         with contextlib.suppress(OSError, DrayError, UsageError):
             saved = self.read(name)  # again: a renewal may have changed it
             running = parse_host_ports(",".join(addresses))
             hosts = tuple(dict.fromkeys((saved.hosts[0], *running, *saved.hosts)))[:ADDRESSES_MAX]
             if set(hosts) != set(saved.hosts):
                 write_file(
-                    saved.directory / _CONTEXT_FILE, _serialize_context(replace(saved, hosts=hosts))
+                    saved.directory / _CONTEXT_FILE, serialize_context(replace(saved, hosts=hosts))
                 )
 
     def restore_previous_certificate(self, saved: SavedContext, now_unix_s: float) -> SavedContext:
@@ -181,6 +186,8 @@ class ContextStore:
         Raises:
             UsageError: There is none.
         """
+        if name == NODE_CONTEXT:
+            raise UsageError("this node keeps that context", hint="an admin runs `dray user rm`")
         if name not in self.list_names():
             self.read(name)  # raises the error
         import shutil
@@ -188,6 +195,28 @@ class ContextStore:
         if self.current_name() == name:
             self._current_file.unlink()
         shutil.rmtree(self._contexts_directory / name)
+
+
+def has_node_context() -> bool:
+    """Return whether this host has a login that this user may use."""
+    return os.access(NODE_LOGIN_DIRECTORY / _CONTEXT_FILE, os.R_OK)
+
+
+def _read_node_context() -> SavedContext:
+    path = NODE_LOGIN_DIRECTORY / _CONTEXT_FILE
+    try:
+        with path.open("rb") as file:
+            return _parse_context(NODE_CONTEXT, path, file.read(_FILE_BYTES_MAX))
+    except PermissionError:
+        raise UsageError(
+            "permission denied: this node's login is for those who may use Docker's socket",
+            hint="use sudo, or your own `dray login`",
+        ) from None
+    except OSError:
+        raise UsageError(
+            "you have no login for this node's cluster, and the node has none for its scripts",
+            hint="an admin leaves one with `dray import compose PROJECT --login`",
+        ) from None
 
 
 def validate_context_name(name: str) -> None:
@@ -228,7 +257,7 @@ def _parse_context(name: str, path: Path, content: bytes) -> SavedContext:
         ) from error
 
 
-def _serialize_context(saved: SavedContext) -> bytes:
+def serialize_context(saved: SavedContext) -> bytes:
     """Return the content of `context.toml`. JSON strings and lists are also valid TOML."""
     import datetime
     import json

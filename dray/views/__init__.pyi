@@ -6,6 +6,7 @@ from .access import ClusterAuthority as ClusterAuthority
 from .access import CreateTokenResponse as CreateTokenResponse
 from .access import GetAuthorityResponse as GetAuthorityResponse
 from .access import GetSecretsKeysResponse as GetSecretsKeysResponse
+from .access import IssueNodeLoginResponse as IssueNodeLoginResponse
 from .access import JoinResponse as JoinResponse
 from .access import JoinToken as JoinToken
 from .access import ListTokensResponse as ListTokensResponse
@@ -308,9 +309,11 @@ from .takeovers import HostFile as HostFile
 from .takeovers import HostMount as HostMount
 from .takeovers import HostMountFile as HostMountFile
 from .takeovers import ListComposeProjectsResponse as ListComposeProjectsResponse
+from .takeovers import LoginPlan as LoginPlan
 from .takeovers import PluginReport as PluginReport
 from .takeovers import ReadComposeFileResponse as ReadComposeFileResponse
 from .takeovers import ServiceTakeover as ServiceTakeover
+from .takeovers import SetNodeLoginResponse as SetNodeLoginResponse
 from .takeovers import StartTakeoverResponse as StartTakeoverResponse
 from .takeovers import Takeover as Takeover
 from .takeovers import TakeoverPhase as TakeoverPhase

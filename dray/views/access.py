@@ -122,6 +122,21 @@ class RenewCertificateResponse:
 
 
 @dataclass(frozen=True, slots=True)
+class IssueNodeLoginResponse:
+    """A certificate of a node's login, and the CAs that the cluster trusts.
+
+    Attributes:
+        header: The response header.
+        certificate: The signed certificate, PEM.
+        authorities: The CAs whose certificates the cluster trusts, PEM.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    certificate: bytes = b""
+    authorities: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
 class CreateTokenResponse:
     """A token, and the current signing CA (PEM), whose public key goes into the token string.
 
@@ -237,6 +252,8 @@ class User:
             `SetUserRequest` what the tenant has. An empty one takes them away.
         max_limits: The highest limits that a tenant may set; also the defaults, where those are not
             set. None: as for `default_limits`.
+        node_id: The node whose Docker users have this login, which then sees only its own projects.
+            None: the user is a person or a program. Refused in `SetUserRequest`.
     """
 
     name: str
@@ -250,6 +267,7 @@ class User:
     allowed: tuple[str, ...] = ()
     default_limits: ContainerLimits | None = None
     max_limits: ContainerLimits | None = None
+    node_id: NodeId | None = None
 
 
 @dataclass(frozen=True, slots=True)

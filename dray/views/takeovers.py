@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from dray.model import Mount, PublishedPort
 from dray.model.values import StringMap
 from dray.names import NodeId
+from dray.views.access import User
 from dray.views.changed_files import ChangedFiles
 from dray.views.directory_locations import DirectoryClaim
 from dray.views.header import NO_HEADER, ResponseHeader
@@ -158,6 +159,7 @@ class Takeover:
         has_compose_names: Only for a leader of 904913595: the project has Compose's names.
         has_plugin: On its node, `docker compose` runs `dray compose` for the project.
         directory: The project's directory under Compose; empty: unknown.
+        has_login: The first step adds the project to the login of its node.
         is_saved: The node has saved Compose's containers as files and removed them, with their
             networks.
     """
@@ -180,6 +182,7 @@ class Takeover:
     has_compose_names: bool = False
     has_plugin: bool = False
     directory: str = ""
+    has_login: bool = False
     is_saved: bool = False
 
     @property
@@ -384,12 +387,15 @@ class ComposeReport:
         containers: For INSPECT.
         file: For READ; None: there is nothing at the path.
         plugin: For INSPECT, in the last part.
+        socket_users: For INSPECT, in the last part: who may use Docker's socket. Empty: the node
+            keeps no login.
     """
 
     projects: tuple[ComposeProject, ...] = ()
     containers: tuple[ComposeContainer, ...] = ()
     file: HostFile | None = None
     plugin: PluginReport | None = None
+    socket_users: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -419,6 +425,21 @@ class ReadComposeFileResponse:
 
 
 @dataclass(frozen=True, slots=True)
+class LoginPlan:
+    """The login that a takeover leaves on its node.
+
+    Attributes:
+        user: The name of the login's user.
+        holders: Who can use the login, for users: "root and the group docker".
+        needs_consent: The node is a worker, and the request has not accepted the login.
+    """
+
+    user: str = ""
+    holders: str = ""
+    needs_consent: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class StartTakeoverResponse:
     """What a takeover does, or would do.
 
@@ -427,11 +448,24 @@ class StartTakeoverResponse:
         services: What becomes of each service, sorted by name.
         differences: How the project differs from the containers. Only a dry run has them without
             accepting them.
+        login: The login for the node's scripts. None: the takeover leaves none.
     """
 
     header: ResponseHeader = NO_HEADER
     services: tuple[ServiceTakeover, ...] = ()
     differences: tuple[str, ...] = ()
+    login: LoginPlan | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class SetNodeLoginResponse:
+    """The login was changed; its node follows within seconds.
+
+    Attributes:
+        header: The response header.
+    """
+
+    header: ResponseHeader = NO_HEADER
 
 
 @dataclass(frozen=True, slots=True)
@@ -441,10 +475,12 @@ class GetTakeoverResponse:
     Attributes:
         header: The response header.
         takeover: The latest takeover. None: the project has none.
+        login: The login of the takeover's node. None: the node has none for this project.
     """
 
     header: ResponseHeader = NO_HEADER
     takeover: Takeover | None = None
+    login: User | None = None
 
 
 @dataclass(frozen=True, slots=True)

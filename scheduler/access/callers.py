@@ -113,6 +113,8 @@ class Authenticator:
                 hint=LOGIN_HINT,
                 context={"caller": user.name},
             )
+        if user is not None and user.node_id and user.node_id not in snapshot.nodes:
+            user = None  # an older leader has removed the node, and left its login
         return Caller(signed.identity, user)
 
     def issuer_ca_id(self, context: Any) -> str:

@@ -16,6 +16,7 @@ from dray.cli.base.connection import open_client
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.confirm import require_confirmation
 from dray.cli.terminal.status_line import StatusLine
+from dray.cli.workflows.takeover import login
 from dray.cli.workflows.takeover.loading import ProjectFiles, describe_choices, find_project
 from dray.cli.workflows.takeover.local_paths import resolve_local_paths
 from dray.cli.workflows.takeover.node_files import NodeFiles
@@ -51,6 +52,8 @@ async def import_compose(args: argparse.Namespace, context: Context) -> ExitCode
             "PROJECT means the files on its node, so no local ones can be named",
             hint=f"use `-p {args.project}` with local files",
         )
+    if args.login is not None and (args.undo or args.finish):
+        raise UsageError("--login and --no-login take neither --undo nor --finish")
     async with open_client(context) as client:
         name, files = args.project or args.project_name, None
         if not args.project and not (name and (args.undo or args.finish)):
@@ -65,6 +68,8 @@ async def import_compose(args: argparse.Namespace, context: Context) -> ExitCode
             await _end(client, context, args, name)
         elif takeover is None or not await _is_current(client, takeover):
             await _start(client, context, args, name, files)
+        elif args.login is not None and not takeover.is_running:
+            await client.set_node_login(name, Write(dry_run=args.dry_run), is_granted=args.login)
         if args.dry_run:
             return ExitCode.CONVERGED
         try:
@@ -72,7 +77,10 @@ async def import_compose(args: argparse.Namespace, context: Context) -> ExitCode
         except asyncio.CancelledError:
             context.warn(f"it continues in the cluster; `dray import compose {name}` follows it")
             raise
-        return _report(context, takeover, is_undo=args.undo)
+        exit_code = _report(context, takeover, is_undo=args.undo)
+        if takeover.phase is not TakeoverPhase.RETURNED:
+            await login.report_login(client, context, name)
+        return exit_code
 
 
 async def _is_current(client: Client, takeover: Takeover) -> bool:
@@ -137,11 +145,12 @@ async def _start(
         source=await asyncio.to_thread(files.build_source),
     )
     await wait_if_removing(client, context, name, args.timeout)
-    plan = await start(Write(dry_run=True))
+    plan = await start(Write(dry_run=True), leaves_login=args.login)
     context.print_result(TakeoverPlanView(running, plan, paths.mounts))
     context.out.flush()
     for warning in (*plan.header.warnings, *plan.differences):
         context.warn(warning if warning.startswith("note: ") else f"warning: {warning}")
+    context.warn(login.describe_plan(plan.login, name, running.node))
     if plan.differences and not args.force:
         raise FailedPrecondition(
             f"{name} would not run as it does now; nothing was changed",
@@ -149,10 +158,11 @@ async def _start(
             "or accept the differences with --force",
         )
     if not args.dry_run:
+        login.require_consent(args, context, plan.login, running.node)
         question = f"Stop the containers of {name} on {running.node}, and start it with dray?"
         require_confirmation(args, context, question)
         await paths.directories.send(client)
-        await start(Write())
+        await start(Write(), leaves_login=plan.login is not None)
 
 
 async def _end(client: Client, context: Context, args: argparse.Namespace, name: str) -> None:

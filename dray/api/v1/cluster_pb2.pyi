@@ -9966,6 +9966,8 @@ class StartTakeoverRequest(_message.Message):
     ACCEPTS_DIFFERENCES_FIELD_NUMBER: _builtins.int
     DIRECTORIES_FIELD_NUMBER: _builtins.int
     OMITS_PLUGIN_FIELD_NUMBER: _builtins.int
+    OMITS_LOGIN_FIELD_NUMBER: _builtins.int
+    ACCEPTS_LOGIN_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """The node of the containers."""
     timeout_s: _builtins.float
@@ -9974,6 +9976,10 @@ class StartTakeoverRequest(_message.Message):
     """Go on although the project differs from the containers, unless data would be left behind."""
     omits_plugin: _builtins.bool
     """Do not make `docker compose` on the node run `dray compose`."""
+    omits_login: _builtins.bool
+    """Do not leave a login on the node for the users of its Docker socket."""
+    accepts_login: _builtins.bool
+    """Leave that login also on a worker. A takeover there needs this or `omits_login`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -10016,10 +10022,12 @@ class StartTakeoverRequest(_message.Message):
         accepts_differences: _builtins.bool = ...,
         directories: _abc.Iterable[_directories_pb2.DirectoryClaim] | None = ...,
         omits_plugin: _builtins.bool = ...,
+        omits_login: _builtins.bool = ...,
+        accepts_login: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source", b"source", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_differences", b"accepts_differences", "built_services", b"built_services", "directories", b"directories", "header", b"header", "node", b"node", "omits_plugin", b"omits_plugin", "project", b"project", "registry_credentials", b"registry_credentials", "source", b"source", "timeout_s", b"timeout_s", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_differences", b"accepts_differences", "accepts_login", b"accepts_login", "built_services", b"built_services", "directories", b"directories", "header", b"header", "node", b"node", "omits_login", b"omits_login", "omits_plugin", b"omits_plugin", "project", b"project", "registry_credentials", b"registry_credentials", "source", b"source", "timeout_s", b"timeout_s", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -10034,6 +10042,7 @@ class StartTakeoverResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
     DIFFERENCES_FIELD_NUMBER: _builtins.int
+    LOGIN_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -10046,20 +10055,117 @@ class StartTakeoverResponse(_message.Message):
     def differences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """How the project differs from the containers. Only a dry run has them without accepting them."""
 
+    @_builtins.property
+    def login(self) -> Global___LoginPlan:
+        """The login for the node's scripts. Absent: the takeover leaves none."""
+
     def __init__(
         self,
         *,
         header: _types_pb2.ResponseHeader | None = ...,
         services: _abc.Iterable[_takeover_pb2.ServiceTakeover] | None = ...,
         differences: _abc.Iterable[_builtins.str] | None = ...,
+        login: Global___LoginPlan | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "login", b"login"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["differences", b"differences", "header", b"header", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["differences", b"differences", "header", b"header", "login", b"login", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StartTakeoverResponse: _TypeAlias = StartTakeoverResponse  # noqa: Y015
+
+@_typing.final
+class LoginPlan(_message.Message):
+    """The login that a takeover leaves on its node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USER_FIELD_NUMBER: _builtins.int
+    HOLDERS_FIELD_NUMBER: _builtins.int
+    NEEDS_CONSENT_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
+    """The name of the login's user."""
+    holders: _builtins.str
+    """Who can use the login, for users: "root and the group docker"."""
+    needs_consent: _builtins.bool
+    """The node is a worker, and the request has not accepted the login."""
+    def __init__(
+        self,
+        *,
+        user: _builtins.str = ...,
+        holders: _builtins.str = ...,
+        needs_consent: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["holders", b"holders", "needs_consent", b"needs_consent", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LoginPlan: _TypeAlias = LoginPlan  # noqa: Y015
+
+@_typing.final
+class SetNodeLoginRequest(_message.Message):
+    """Asks to change the login that the users of Docker's socket have on an imported project's node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    IS_GRANTED_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    is_granted: _builtins.bool
+    """Add the project to the login. Else remove it; the login ends with its last project."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """The write options."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        is_granted: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_granted", b"is_granted", "project", b"project", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetNodeLoginRequest: _TypeAlias = SetNodeLoginRequest  # noqa: Y015
+
+@_typing.final
+class SetNodeLoginResponse(_message.Message):
+    """The login was changed; its node follows within seconds."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetNodeLoginResponse: _TypeAlias = SetNodeLoginResponse  # noqa: Y015
 
 @_typing.final
 class GetTakeoverRequest(_message.Message):
@@ -10097,6 +10203,7 @@ class GetTakeoverResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     TAKEOVER_FIELD_NUMBER: _builtins.int
+    LOGIN_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -10105,15 +10212,20 @@ class GetTakeoverResponse(_message.Message):
     def takeover(self) -> _takeover_pb2.Takeover:
         """The latest takeover. Absent: the project has none."""
 
+    @_builtins.property
+    def login(self) -> Global___User:
+        """The login of the takeover's node. Absent: the node has none for this project."""
+
     def __init__(
         self,
         *,
         header: _types_pb2.ResponseHeader | None = ...,
         takeover: _takeover_pb2.Takeover | None = ...,
+        login: Global___User | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "takeover", b"takeover"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "login", b"login", "takeover", b"takeover"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "takeover", b"takeover"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "login", b"login", "takeover", b"takeover"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -11532,6 +11644,66 @@ class RenewCertificateResponse(_message.Message):
 Global___RenewCertificateResponse: _TypeAlias = RenewCertificateResponse  # noqa: Y015
 
 @_typing.final
+class IssueNodeLoginRequest(_message.Message):
+    """Asks for a certificate of the calling node's login."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_REQUEST_FIELD_NUMBER: _builtins.int
+    certificate_request: _builtins.bytes
+    """The PKCS #10 certificate request, as in `JoinRequest`."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        certificate_request: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_request", b"certificate_request", "header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___IssueNodeLoginRequest: _TypeAlias = IssueNodeLoginRequest  # noqa: Y015
+
+@_typing.final
+class IssueNodeLoginResponse(_message.Message):
+    """A certificate of a node's login, and the CAs that the cluster trusts."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_FIELD_NUMBER: _builtins.int
+    AUTHORITIES_FIELD_NUMBER: _builtins.int
+    certificate: _builtins.bytes
+    """The signed certificate, PEM."""
+    authorities: _builtins.bytes
+    """The CAs whose certificates the cluster trusts, PEM."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        certificate: _builtins.bytes = ...,
+        authorities: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "certificate", b"certificate", "header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___IssueNodeLoginResponse: _TypeAlias = IssueNodeLoginResponse  # noqa: Y015
+
+@_typing.final
 class CreateTokenRequest(_message.Message):
     """Asks for a token. The caller makes its secret, so that no answer and no store ever holds it."""
 
@@ -11795,6 +11967,7 @@ class User(_message.Message):
     ALLOWED_FIELD_NUMBER: _builtins.int
     DEFAULT_LIMITS_FIELD_NUMBER: _builtins.int
     MAX_LIMITS_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Lower-case letters, digits, ".", "_", "-" and "@"; at most 63."""
     role: Global___Role.ValueType
@@ -11805,6 +11978,10 @@ class User(_message.Message):
     """Certificates issued before this time are rejected."""
     certified_unix_s: _builtins.float
     """When the user last got a certificate; 0: never."""
+    node_id: _builtins.bytes
+    """The node whose Docker users have this login, which then sees only its own projects. Empty: the
+    user is a person or a program. Refused in `SetUserRequest`.
+    """
     @_builtins.property
     def projects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of the projects of a deployer or a tenant, with `*` for any text. At most 100."""
@@ -11850,10 +12027,11 @@ class User(_message.Message):
         allowed: _abc.Iterable[_builtins.str] | None = ...,
         default_limits: _state_pb2.ContainerLimits | None = ...,
         max_limits: _state_pb2.ContainerLimits | None = ...,
+        node_id: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["default_limits", b"default_limits", "max_limits", b"max_limits", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "certified_unix_s", b"certified_unix_s", "created_unix_s", b"created_unix_s", "default_limits", b"default_limits", "max_limits", b"max_limits", "name", b"name", "projects", b"projects", "quota", b"quota", "renewals", b"renewals", "role", b"role", "valid_from_unix_s", b"valid_from_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "certified_unix_s", b"certified_unix_s", "created_unix_s", b"created_unix_s", "default_limits", b"default_limits", "max_limits", b"max_limits", "name", b"name", "node_id", b"node_id", "projects", b"projects", "quota", b"quota", "renewals", b"renewals", "role", b"role", "valid_from_unix_s", b"valid_from_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

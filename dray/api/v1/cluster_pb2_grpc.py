@@ -620,6 +620,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.EndTakeoverRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.EndTakeoverResponse.FromString,
                 _registered_method=True)
+        self.SetNodeLogin = channel.unary_unary(
+                '/dray.api.v1.ClusterService/SetNodeLogin',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNodeLoginRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNodeLoginResponse.FromString,
+                _registered_method=True)
         self.RemoveStorage = channel.unary_stream(
                 '/dray.api.v1.ClusterService/RemoveStorage',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveStorageRequest.SerializeToString,
@@ -634,6 +639,11 @@ class ClusterServiceStub:
                 '/dray.api.v1.ClusterService/RenewCertificate',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RenewCertificateRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RenewCertificateResponse.FromString,
+                _registered_method=True)
+        self.IssueNodeLogin = channel.unary_unary(
+                '/dray.api.v1.ClusterService/IssueNodeLogin',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.IssueNodeLoginRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.IssueNodeLoginResponse.FromString,
                 _registered_method=True)
         self.CreateToken = channel.unary_unary(
                 '/dray.api.v1.ClusterService/CreateToken',
@@ -1621,6 +1631,13 @@ class ClusterServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetNodeLogin(self, request, context):
+        """Adds an imported project to the login of its node, or removes it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveStorage(self, request, context):
         """Removes images, volumes and what is kept for builds from a node's engine.
         """
@@ -1637,6 +1654,13 @@ class ClusterServiceServicer:
 
     def RenewCertificate(self, request, context):
         """Signs a new certificate for the caller, who shows the present one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def IssueNodeLogin(self, request, context):
+        """Signs a certificate for the login of the calling node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2440,6 +2464,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.EndTakeoverRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.EndTakeoverResponse.SerializeToString,
             ),
+            'SetNodeLogin': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetNodeLogin,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNodeLoginRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNodeLoginResponse.SerializeToString,
+            ),
             'RemoveStorage': grpc.unary_stream_rpc_method_handler(
                     servicer.RemoveStorage,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveStorageRequest.FromString,
@@ -2454,6 +2483,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RenewCertificate,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RenewCertificateRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RenewCertificateResponse.SerializeToString,
+            ),
+            'IssueNodeLogin': grpc.unary_unary_rpc_method_handler(
+                    servicer.IssueNodeLogin,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.IssueNodeLoginRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.IssueNodeLoginResponse.SerializeToString,
             ),
             'CreateToken': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateToken,
@@ -5777,6 +5811,33 @@ class ClusterService:
             _registered_method=True)
 
     @staticmethod
+    def SetNodeLogin(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/SetNodeLogin',
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetNodeLoginRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetNodeLoginResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def RemoveStorage(request,
             target,
             options=(),
@@ -5847,6 +5908,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/RenewCertificate',
             dray_dot_api_dot_v1_dot_cluster__pb2.RenewCertificateRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RenewCertificateResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def IssueNodeLogin(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/IssueNodeLogin',
+            dray_dot_api_dot_v1_dot_cluster__pb2.IssueNodeLoginRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.IssueNodeLoginResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -305,12 +305,16 @@ class ClusterServiceStub:
     """Returns a project's latest takeover."""
     EndTakeover: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.EndTakeoverRequest, _cluster_pb2.EndTakeoverResponse]
     """Returns a project to `docker compose`, or removes the containers that were kept for that."""
+    SetNodeLogin: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetNodeLoginRequest, _cluster_pb2.SetNodeLoginResponse]
+    """Adds an imported project to the login of its node, or removes it."""
     RemoveStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]
     """Lets a machine or a person in: signs a certificate. The caller shows a token's certificate."""
     RenewCertificate: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RenewCertificateRequest, _cluster_pb2.RenewCertificateResponse]
     """Signs a new certificate for the caller, who shows the present one."""
+    IssueNodeLogin: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.IssueNodeLoginRequest, _cluster_pb2.IssueNodeLoginResponse]
+    """Signs a certificate for the login of the calling node."""
     CreateToken: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.CreateTokenRequest, _cluster_pb2.CreateTokenResponse]
     """Makes a token with which machines, or one person, join."""
     ListTokens: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListTokensRequest, _cluster_pb2.ListTokensResponse]
@@ -633,12 +637,16 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Returns a project's latest takeover."""
     EndTakeover: _aio.UnaryUnaryMultiCallable[_cluster_pb2.EndTakeoverRequest, _cluster_pb2.EndTakeoverResponse]  # type: ignore[assignment]
     """Returns a project to `docker compose`, or removes the containers that were kept for that."""
+    SetNodeLogin: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetNodeLoginRequest, _cluster_pb2.SetNodeLoginResponse]  # type: ignore[assignment]
+    """Adds an imported project to the login of its node, or removes it."""
     RemoveStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]  # type: ignore[assignment]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _aio.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]  # type: ignore[assignment]
     """Lets a machine or a person in: signs a certificate. The caller shows a token's certificate."""
     RenewCertificate: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RenewCertificateRequest, _cluster_pb2.RenewCertificateResponse]  # type: ignore[assignment]
     """Signs a new certificate for the caller, who shows the present one."""
+    IssueNodeLogin: _aio.UnaryUnaryMultiCallable[_cluster_pb2.IssueNodeLoginRequest, _cluster_pb2.IssueNodeLoginResponse]  # type: ignore[assignment]
+    """Signs a certificate for the login of the calling node."""
     CreateToken: _aio.UnaryUnaryMultiCallable[_cluster_pb2.CreateTokenRequest, _cluster_pb2.CreateTokenResponse]  # type: ignore[assignment]
     """Makes a token with which machines, or one person, join."""
     ListTokens: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListTokensRequest, _cluster_pb2.ListTokensResponse]  # type: ignore[assignment]
@@ -1662,6 +1670,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Returns a project to `docker compose`, or removes the containers that were kept for that."""
 
     @_abc_1.abstractmethod
+    def SetNodeLogin(
+        self,
+        request: _cluster_pb2.SetNodeLoginRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.SetNodeLoginResponse, _abc.Awaitable[_cluster_pb2.SetNodeLoginResponse]]:
+        """Adds an imported project to the login of its node, or removes it."""
+
+    @_abc_1.abstractmethod
     def RemoveStorage(
         self,
         request: _cluster_pb2.RemoveStorageRequest,
@@ -1684,6 +1700,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RenewCertificateResponse, _abc.Awaitable[_cluster_pb2.RenewCertificateResponse]]:
         """Signs a new certificate for the caller, who shows the present one."""
+
+    @_abc_1.abstractmethod
+    def IssueNodeLogin(
+        self,
+        request: _cluster_pb2.IssueNodeLoginRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.IssueNodeLoginResponse, _abc.Awaitable[_cluster_pb2.IssueNodeLoginResponse]]:
+        """Signs a certificate for the login of the calling node."""
 
     @_abc_1.abstractmethod
     def CreateToken(

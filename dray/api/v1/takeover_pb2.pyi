@@ -153,6 +153,7 @@ class Takeover(_message.Message):
     HAS_COMPOSE_NAMES_FIELD_NUMBER: _builtins.int
     HAS_PLUGIN_FIELD_NUMBER: _builtins.int
     DIRECTORY_FIELD_NUMBER: _builtins.int
+    HAS_LOGIN_FIELD_NUMBER: _builtins.int
     IS_SAVED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project's name, in Compose and in the cluster."""
@@ -180,6 +181,8 @@ class Takeover(_message.Message):
     """On its node, `docker compose` runs `dray compose` for the project."""
     directory: _builtins.str
     """The project's directory under Compose; empty: unknown."""
+    has_login: _builtins.bool
+    """The first step adds the project to the login of its node."""
     is_saved: _builtins.bool
     """The node has saved Compose's containers as files and removed them, with their networks."""
     @_builtins.property
@@ -223,11 +226,12 @@ class Takeover(_message.Message):
         has_compose_names: _builtins.bool = ...,
         has_plugin: _builtins.bool = ...,
         directory: _builtins.str = ...,
+        has_login: _builtins.bool = ...,
         is_saved: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "closing_reason", b"closing_reason", "completed_jobs", b"completed_jobs", "containers", b"containers", "directories", b"directories", "directory", b"directory", "failure", b"failure", "has_compose_names", b"has_compose_names", "has_plugin", b"has_plugin", "hostnames", b"hostnames", "is_saved", b"is_saved", "log_tail", b"log_tail", "node", b"node", "node_id", b"node_id", "phase", b"phase", "problem", b"problem", "project", b"project", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "closing_reason", b"closing_reason", "completed_jobs", b"completed_jobs", "containers", b"containers", "directories", b"directories", "directory", b"directory", "failure", b"failure", "has_compose_names", b"has_compose_names", "has_login", b"has_login", "has_plugin", b"has_plugin", "hostnames", b"hostnames", "is_saved", b"is_saved", "log_tail", b"log_tail", "node", b"node", "node_id", b"node_id", "phase", b"phase", "problem", b"problem", "project", b"project", "started_unix_s", b"started_unix_s", "timeout_s", b"timeout_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -633,6 +637,9 @@ class ComposeReport(_message.Message):
     CONTAINERS_FIELD_NUMBER: _builtins.int
     FILE_FIELD_NUMBER: _builtins.int
     PLUGIN_FIELD_NUMBER: _builtins.int
+    SOCKET_USERS_FIELD_NUMBER: _builtins.int
+    socket_users: _builtins.str
+    """For INSPECT, in the last part: who may use Docker's socket. Empty: the node keeps no login."""
     @_builtins.property
     def projects(self) -> _containers.RepeatedCompositeFieldContainer[Global___ComposeProject]:
         """For LIST, at most 100; for INSPECT, in the last part."""
@@ -656,10 +663,11 @@ class ComposeReport(_message.Message):
         containers: _abc.Iterable[Global___ComposeContainer] | None = ...,
         file: Global___HostFile | None = ...,
         plugin: Global___PluginReport | None = ...,
+        socket_users: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["file", b"file", "plugin", b"plugin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["containers", b"containers", "file", b"file", "plugin", b"plugin", "projects", b"projects"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["containers", b"containers", "file", b"file", "plugin", b"plugin", "projects", b"projects", "socket_users", b"socket_users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

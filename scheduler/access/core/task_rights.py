@@ -16,6 +16,7 @@ from dray.cluster.docker_sockets import Access, access_of, reaches_docker
 from dray.errors import PermissionDenied, ResourceExhausted
 from dray.model import ServiceKey, ServiceRecord, SocketUser
 from dray.names import TaskId
+from dray.scheduler.access.core.node_logins import NAME_PREFIX
 from dray.scheduler.access.core.permissions import (
     Caller,
     has_lost_rights,
@@ -78,9 +79,13 @@ def resolve_task_caller(snapshot: Snapshot, record: ServiceRecord, access: Acces
         PermissionDenied: Its tenant has lost the project, or its tenants have different rights.
     """
     names = [entry.name for entry in _list_socket_users(snapshot, record)]
-    if removed := next((name for name in names if name not in snapshot.users), None):
-        return Caller(Identity(IdentityKind.USER, removed), None, access)
-    users = [snapshot.users[name] for name in names]
+    removed = [name for name in names if name not in snapshot.users]
+    if person := next((name for name in removed if not name.startswith(NAME_PREFIX)), None):
+        return Caller(Identity(IdentityKind.USER, person), None, access)
+    # A proxy that a node's script has updated must still find other projects' containers.
+    users = [replace(user, node_id=None) for user in map(snapshot.users.get, names) if user]
+    if removed:  # it must also outlast that node, though only as a reader
+        users = [user for user in users if user.role not in (Role.ADMIN, Role.DEPLOYER)]
     if all(user.role is not Role.TENANT for user in users):
         # Tenants reach it through the project's volumes and images, whoever deployed it.
         users += [
@@ -106,6 +111,8 @@ def check_may_enter(snapshot: Snapshot, record: ServiceRecord, user_name: str) -
     """
     user = snapshot.users.get(user_name)
     if user is None or user.role is Role.ADMIN or not reaches_docker(record.spec.task.container):
+        return
+    if user.node_id:  # `docker exec` on its node does the same
         return
     entries = _list_socket_users(snapshot, record)
     if user.role is not Role.TENANT and not (entries and _can_change_cluster(record)):

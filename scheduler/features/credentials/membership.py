@@ -17,10 +17,11 @@ from dray.access.key_proof import compute_key_digest, verify_request
 from dray.access.token import compute_token_id
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
-from dray.errors import DrayError, InvalidRequest, PermissionDenied
+from dray.errors import DrayError, InvalidRequest, NotFound, PermissionDenied
 from dray.names import ID_BYTES, NodeId, id_text
 from dray.scheduler.access.certificates import CertificateIssuer
 from dray.scheduler.access.core.admin_recovery import is_recovery_token
+from dray.scheduler.access.core.node_logins import find_node_login
 from dray.scheduler.access.core.permissions import Right, Rule
 from dray.scheduler.application.feature import Application, Handlers
 from dray.scheduler.application.rpc import Rpc
@@ -35,6 +36,7 @@ from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import TokenRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
+    IssueNodeLoginResponse,
     JoinResponse,
     JoinToken,
     ListTokensResponse,
@@ -115,13 +117,33 @@ class MembershipHandlers(Handlers):
         self, request: cluster_pb2.RenewCertificateRequest
     ) -> HandlerResult:
         """Issue a new certificate to the calling node or user."""
-        certificates = self._environment.require_issuer()
+        self._environment.require_issuer()
         caller = Identity.parse(request.header.caller)
-        state = self._states.current()
         if caller is None or caller.kind not in (IdentityKind.NODE, IdentityKind.USER):
             raise PermissionDenied("only nodes and users have certificates to renew")
+        return await self._issue(request.certificate_request, caller)
+
+    @Rpc("IssueNodeLogin", Right.MEMBER, rules=Rule.GRANTS_ACCESS)
+    async def issue_node_login(self, request: cluster_pb2.IssueNodeLoginRequest) -> HandlerResult:
+        """Issue a certificate for the login of the calling node."""
+        self._environment.require_issuer()
+        caller = Identity.parse(request.header.caller)
+        if caller is None or caller.kind is not IdentityKind.NODE:
+            raise PermissionDenied("only a node can fetch its login")
+        login = find_node_login(self._environment.mirror.snapshot, NodeId(caller.name))
+        if login is None:
+            raise NotFound("this node has no login")
+        identity = Identity(IdentityKind.USER, login.name)
+        result = await self._issue(request.certificate_request, identity)
+        reply = IssueNodeLoginResponse(
+            certificate=result.reply.certificate, authorities=result.reply.authorities
+        )
+        return dataclasses.replace(result, reply=reply)
+
+    async def _issue(self, certificate_request: bytes, caller: Identity) -> HandlerResult:
+        certificates, state = self._environment.require_issuer(), self._states.current()
         reply = RenewCertificateResponse(
-            certificate=certificates.sign(request.certificate_request, caller),
+            certificate=certificates.sign(certificate_request, caller),
             authorities=certificates.trust_bundle,
         )
         key_sha256 = compute_key_digest(reply.certificate)

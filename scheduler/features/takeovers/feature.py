@@ -32,6 +32,11 @@ from dray.scheduler.features.takeovers.core.writes import (
     check_importable,
     end_takeover,
 )
+from dray.scheduler.features.takeovers.logins import (
+    NodeLoginHandlers,
+    find_project_login,
+    plan_login,
+)
 from dray.scheduler.features.takeovers.loop import TakeoverLoop
 from dray.scheduler.features.takeovers.node_calls import send_command
 from dray.scheduler.state.core.lookup import find_node
@@ -137,7 +142,7 @@ class TakeoverHandlers(Handlers):
             for claim in request.directories
         )
         plan, summary = await self._plan(request, spec, node, claims)
-        plugin = summary.plugin
+        plugin, login = summary.plugin, plan_login(snapshot, request, node, summary.socket_users)
         await self._claim_directories(request, spec.name, claims, is_dry_run=True)
         takeover = Takeover(
             spec.name,
@@ -150,6 +155,7 @@ class TakeoverHandlers(Handlers):
             directories=claims,
             hostnames=string_map(plan.hostnames),
             has_compose_names=True,
+            has_login=login is not None,
             has_plugin=bool(plugin and not plugin.obstacle and not request.omits_plugin),
             directory=next((project.directory for project in summary.projects), ""),
         )
@@ -173,7 +179,7 @@ class TakeoverHandlers(Handlers):
             await send_command(self._environment.relays, node.node_id, tagging, INSPECT_TIMEOUT_S)
             result = await self._apply(request, plan, takeover, intent, is_dry_run=False)
         response = StartTakeoverResponse(
-            services=tuple(plan.services), differences=tuple(plan.differences)
+            services=tuple(plan.services), differences=tuple(plan.differences), login=login
         )
         return replace(result, reply=response)
 
@@ -269,7 +275,8 @@ class TakeoverHandlers(Handlers):
         """Return a project's latest takeover."""
         state = self._states.current()
         takeover = state.snapshot.takeovers.get(request.project)
-        return HandlerResult(GetTakeoverResponse(takeover=takeover), state)
+        login = find_project_login(state.snapshot, takeover)
+        return HandlerResult(GetTakeoverResponse(takeover=takeover, login=login), state)
 
     @Rpc("EndTakeover", Right.ADMINISTER, Routing.LEADER, forward_timeout_s=READ_TIMEOUT_S)
     async def end_takeover(self, request: cluster_pb2.EndTakeoverRequest) -> HandlerResult:
@@ -321,7 +328,7 @@ def _describe_plugin(takeover: Takeover, plugin: PluginReport | None) -> list[st
         return [f"{text}: {plugin.obstacle}" if plugin else f"note: {text}"]
     note = (
         f"note: the plugin {plugin.path} on {node} will run `dray compose` for {project}, and "
-        "Compose for other projects. Its users need a `dray login` there; --no-plugin omits it"
+        "Compose for other projects; --no-plugin omits it"
     )
     if not plugin.uncovered_programs:
         return [note]
@@ -338,7 +345,7 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
 
 
 TAKEOVERS: Final = Feature(
-    handlers=(TakeoverHandlers,),
+    handlers=(TakeoverHandlers, NodeLoginHandlers),
     leader_loops=_list_leader_loops,
     checks=lambda state, _: {"imports": partial(list_takeover_symptoms, state.snapshot)},
 )

@@ -25,6 +25,7 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.projects.log_tails import add_log_tails
 from dray.scheduler.features.takeovers.core import progress, writes
+from dray.scheduler.features.takeovers.logins import update_login
 from dray.scheduler.features.takeovers.node_calls import send_command
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
@@ -119,6 +120,8 @@ class TakeoverLoop:
 
     async def _take_step(self, snapshot: Snapshot, takeover: Takeover) -> None:
         is_node_removed = takeover.node_id not in snapshot.nodes
+        if takeover.phase in (TakeoverPhase.STOPPING, TakeoverPhase.RETURNING):
+            await update_login(self._environment, self._fence, takeover)
         if takeover.is_running and is_node_removed:
             await self._abandon(takeover)
         elif takeover.phase is TakeoverPhase.STOPPING:

@@ -37,6 +37,7 @@ OPERATORS = "admin operator admin-key admin-session"
 TABLE = {
     "GetClusterInfo": f"{READERS} tenant other-tenant node other-node",
     "ListUsers": f"{USERS} {KEYS} node other-node",
+    "IssueNodeLogin": "node other-node",
     "RenewCertificate": f"{USERS} node other-node",
     "GetStatus ListProjects GetTask ListNodes ListStorage GetIngress ListBackupTargets GetWeb": (
         f"{READERS} tenant other-tenant"
@@ -80,7 +81,7 @@ TABLE = {
     "ReplaceAuthority RetireAuthorities GetSecretsKeys RotateSecretsKey RetireSecretsKeys": "admin",
     "GetSupportReport GetDaemonLogs": "admin",
     "ListComposeProjects GetTakeover": OPERATORS,
-    "ReadComposeFile StartTakeover EndTakeover": "admin",
+    "ReadComposeFile StartTakeover EndTakeover SetNodeLogin": "admin",
     "SetBackupTarget RemoveBackupTarget BackUpCluster": "admin",
     "SetAlertTarget RemoveAlertTarget TestAlertTarget": "admin",
     "UploadBundle StartUpgrade UpdateWeb UpdateEntry": "admin",

@@ -259,8 +259,12 @@ class WriterRights:
         self._user = snapshot.users.get(user) or User(user, Role.DEPLOYER if user else Role.ADMIN)
         self.project = project
         self.is_tenant = self._user.role is Role.TENANT
+        self.is_node_login = bool(self._user.node_id)
+        # A node's login is no team: an import must not change what others may deploy.
         self.scoped_users = [
-            other for other in snapshot.users.values() if other.role.is_project_scoped
+            other
+            for other in snapshot.users.values()
+            if other.role.is_project_scoped and (not other.node_id or other is self._user)
         ]
 
     def may_use(self, owner: str) -> bool:

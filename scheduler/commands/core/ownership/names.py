@@ -65,8 +65,12 @@ class NameOwnership:
         stored = {identify_route(old) for old in own if old.route}
         new_routes = [new for new in claims if new.route and identify_route(new) not in stored]
         is_unchanged = is_stored and not new_routes
+        # A node's scripts keep what an admin has imported, and Docker lets them join any network.
+        is_kept = self._rights.is_node_login and (
+            is_unchanged or (claim.kind is ClaimKind.NETWORK and claim.is_external)
+        )
         for project, names in groupby(sorted(owners), key=lambda owner: owner.project):
-            if not self._rights.may_use(project) and not self._has_consent(
+            if not (is_kept or self._rights.may_use(project)) and not self._has_consent(
                 claim.kind, names, is_unchanged=is_unchanged
             ):
                 raise self._build_refusal(claim, project)

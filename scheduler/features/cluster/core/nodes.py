@@ -25,6 +25,7 @@ from dray.model import (
     Taint,
     string_map,
 )
+from dray.scheduler.access.core.node_logins import find_node_login
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.features.cluster.core.node_data import check_drain_keeps_databases
 from dray.scheduler.nodes.core.admission import is_label_protected, protect_labels
@@ -42,6 +43,7 @@ from dray.scheduler.store.core.keys import (
     node_verdict_key,
     removed_node_key,
     subnet_key,
+    user_key,
 )
 from dray.scheduler.store.core.records import KeyringRecord, NodeVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -231,6 +233,8 @@ def remove_node(
     ]
     if snapshot.node_names.get(record.name) == record.node_id:
         operations.append(Delete(node_name_key(record.name)))
+    if login := find_node_login(snapshot, record.node_id):
+        operations.append(Delete(user_key(login.name)))
     operations += [
         Delete(subnet_key(number))
         for number, owner in snapshot.subnets.items()

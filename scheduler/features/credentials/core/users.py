@@ -16,6 +16,7 @@ from dray.errors import (
 )
 from dray.model import StoreRevision
 from dray.names import NodeId
+from dray.scheduler.access.core.node_logins import NAME_PREFIX
 from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
 from dray.scheduler.access.core.policy.limits import resolve_user_limits
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
@@ -81,6 +82,8 @@ def add_token(
         raise InvalidRequest("a user token must name a user, and a node token must not")
     if token.user and token.user not in snapshot.users:
         raise NotFound("there is no such user", hint="`dray user add` adds them first")
+    if token.user and snapshot.users[token.user].node_id:
+        raise InvalidRequest(f"only its node can use the login {token.user}")
     if token.user and (token.node_id or token.is_for_migration):
         raise InvalidRequest("a token is either for a user or for nodes")
     if uses_max is None and (token.user or token.node_id):
@@ -278,6 +281,11 @@ def describe_remaining_access(snapshot: Snapshot, name: str, now_unix_s: float) 
 
 
 def _check_user(user: User) -> None:
+    if user.node_id or user.name.startswith(NAME_PREFIX):
+        raise InvalidRequest(
+            "a node's login follows its imports",
+            hint="`dray import compose PROJECT --login` adds a project, and --no-login removes one",
+        )
     if not _USER_NAME_PATTERN.fullmatch(user.name):
         raise InvalidRequest(
             f"{user.name!r} is not a valid user name",
