@@ -435,10 +435,7 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
         if volume.users:
             hint = "stop the service first: `dray stop`, and `dray start` afterwards"
             if foreign := " ".join(user for user in volume.users if "/" not in user):
-                hint = (
-                    f"a stopped container counts too: run `docker rm {foreign}` on {target.node}, "
-                    "or `dray import compose PROJECT --finish` if an import has kept it"
-                )
+                hint = f"a stopped container counts too: run `docker rm {foreign}` on {target.node}"
             raise FailedPrecondition(f"{', '.join(volume.users)} uses {args.volume}", hint=hint)
         before = await asyncio.to_thread(_unused_backup_path, f"{volume.name}-before-restore")
         require_confirmation(

@@ -14,6 +14,7 @@ from dray.node.agent.core.published_endpoints import (
     group_member_tasks,
     list_zone_preferences,
 )
+from dray.node.agent.core.stopped_services import withdraw_stopped_ports
 from dray.node.agent.core.task import TaskState
 from dray.node.gossip.core.facts.packing import preference_fact_name
 from dray.node.interfaces import Discovery, NodeNetwork
@@ -47,15 +48,17 @@ class EndpointPublisher:
     ) -> None:
         """Reserve the addresses of members, and publish; `serving` are tasks as peers see them."""
         reserved = self._network.reserve_addresses(group_member_tasks(assigned, states))
-        if assigned is self._assigned and (serving, reserved, stand_ins) == self._inputs:
+        stopped_ids = {state.task_id for state in states if state.is_stopped_by_user}
+        inputs = (serving, reserved, stand_ins, stopped_ids)
+        if assigned is self._assigned and inputs == self._inputs:
             return
-        self._assigned, self._inputs = assigned, (serving, reserved, stand_ins)
+        self._assigned, self._inputs = assigned, inputs
         # After a reboot, the network may not have loaded its addresses yet.
         addresses = {state.slot: state.address for state in states} | dict(reserved)
         facts = build_service_facts(
             assigned, serving, self._address, departed, self._node, addresses
         )
-        facts = add_stand_ins(facts, stand_ins)
+        facts = add_stand_ins(withdraw_stopped_ports(facts, assigned, stopped_ids), stand_ins)
         preferences = list_zone_preferences(assigned)
         for service in sorted(preferences ^ self._zone_preferences):
             value = b"1" if service in preferences else None

@@ -101,6 +101,7 @@ class LoadBalancerTable:
         self._kernel_table_may_differ = False  # the kernel's table may differ after a failed write
         self._hairpins = HairpinModeTracker()
         self._port_errors_by_service: dict[ServiceKey, tuple[PortRefusal, ...]] = {}
+        self._refused_claims: dict[ServiceKey, list[PortClaim]] = {}
         self._port_digests: dict[ServiceKey, bytes] = {}
         self._changed_services.update(self.moved_members.services.values())
         self.configure(config)
@@ -227,6 +228,10 @@ class LoadBalancerTable:
         self._port_claims.bind_freed_ports()
         self._port_claims.scan_host_ports()
         self._changed_services |= self._port_errors_by_service.keys()
+
+    def list_refused_claims(self) -> list[PortClaim]:
+        """Return the ports that services lack; every write claims them again."""
+        return [claim for claims in self._refused_claims.values() for claim in claims]
 
     def alive_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
         """Return the other nodes that gossip reports as alive."""
@@ -400,6 +405,7 @@ class LoadBalancerTable:
             table.set_owner_entries(f"service {name}", {})
             self._port_claims.release_all_except(name, ())
             self._port_errors_by_service.pop(key, None)
+            self._refused_claims.pop(key, None)
         else:
             takes_over = any(port.takes_over for port in facts.published)
             wanted = ingress_mode_ports(facts, has_ipv6=self._has_ipv6)
@@ -505,7 +511,9 @@ class LoadBalancerTable:
         )
         if problems:
             self._port_errors_by_service[key] = problems
+            self._refused_claims[key] = [claims[port] for port in claims if refusals[port]]
         else:
+            self._refused_claims.pop(key, None)
             self._port_errors_by_service.pop(key, None)
         return tuple(port for port, reason in refusals.items() if not reason)
 

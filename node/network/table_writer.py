@@ -42,6 +42,9 @@ WRITE_INTERVAL_MIN_S: Final = 0.05  # between two writes of the table, however o
 WRITE_INTERVAL_MAX_S: Final = 0.25
 # The share of time that is spent writing while gossip keeps changing.
 WRITE_TIME_FRACTION_MAX: Final = 0.1
+# While a program such as certbot has the port of a service that was stopped and runs again. Other
+# ports wait for the periodic check, so that a program of the host which restarts keeps its own.
+RECLAIM_INTERVAL_S: Final = 0.5
 STARTUP_POLL_INTERVAL_S: Final = 1.0  # between checks of whether the table was started
 
 
@@ -88,6 +91,7 @@ class TableWriter:
         # Not written yet.
         self._pending_changes: deque[Callable[[LoadBalancerTable], None]] = deque()
         self._egress_entries: NftEntries = {}
+        self._reclaim_at_s = math.inf
         self._scan_worker = SerialThreadWorker("network-conntrack")
         self._scan_lock = asyncio.Lock()
         self._write_lock = asyncio.Lock()
@@ -146,7 +150,7 @@ class TableWriter:
 
     def stop(self) -> None:
         """Forget the table, which stays as it is, until the next `start`."""
-        self._balancer = None
+        self._balancer, self._reclaim_at_s = None, math.inf
 
     async def configure(self, config: NetworkConfig) -> None:
         """Apply new peers or addresses; not written yet."""
@@ -233,6 +237,7 @@ class TableWriter:
         due_at_s = min(
             math.inf if self._handover is None else self._handover.ends_at_s,
             math.inf if self._balancer is None else self._balancer.next_conntrack_scan_at_s,
+            self._reclaim_at_s,
         )
         if due_at_s == math.inf:
             return await discovery.wait_view(sequence)
@@ -243,7 +248,7 @@ class TableWriter:
         return results.get(0)
 
     async def _run_due_write(self) -> None:
-        """End the handover, or make sure that the table is written before a deferred scan."""
+        """End the handover, or write before a deferred scan and to claim ports again."""
         if self._handover is not None and self._clock.monotonic_s() >= self._handover.ends_at_s:
             await self.write(LoadBalancerTable.end_handover)
             self._handover = None
@@ -289,11 +294,19 @@ class TableWriter:
             problems = self._ipv6.sync(self._config, balancer, self._firewall.nft_client)
             return problems, balancer.list_service_ports(self._ipv6.port_refusals)
 
+        def awaits_released_port() -> bool:
+            is_refused = self._port_claims.has_released(balancer.list_refused_claims())
+            return is_refused or (self._ipv6 is not None and self._ipv6.awaits_released_port)
+
         try:
-            ipv6_problems, ports = await self._worker.run(write)
+            (ipv6_problems, ports), is_awaiting = await self._worker.run(
+                lambda: (write(), awaits_released_port())
+            )
         except DrayError as error:
             self._faults.replace_faults("table", (str(error),))
             raise
+        delay_s = RECLAIM_INTERVAL_S if is_awaiting else math.inf
+        self._reclaim_at_s = self._clock.monotonic_s() + delay_s
         self._faults.replace_faults("table", balancer.problems() + self._route_problems)
         self._faults.replace_faults("ipv6", ipv6_problems)
         self._faults.replace_refusals(ports)

@@ -38,7 +38,7 @@ async def discard_anonymous_volumes(
     if others := sorted({name for _, volume in volumes for name in volume.stopped_users}):
         raise FailedPrecondition(
             f"the container {others[0]} also has an anonymous volume that would be deleted",
-            hint=f"`dray import compose {project} --finish` removes those of Compose",
+            hint=f"run `docker rm {others[0]}` on its node",
         )
     if owners:
         context.warn(f"stopping {', '.join(owners)} to renew the anonymous volumes")

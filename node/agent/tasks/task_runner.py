@@ -246,6 +246,8 @@ class TaskRunner:
             if work.task.stop if is_listed else not is_kept:
                 await self._kill_if_started_again(work, state)
             if is_listed:
+                if state.is_stopped_by_user:  # as in Docker, its ports in host mode are free
+                    await self._steps.keep_task(work, state, may_run=True)
                 await self._wait_or_follow_start(work, state)
                 return False
             await self._tasks.flush()

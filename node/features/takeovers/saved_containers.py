@@ -40,6 +40,7 @@ IMPORTS_DIRECTORY: Final = "imports"  # in the node's data directory
 _RECORD_FILE: Final = "container.json"
 _LAYER_FILE: Final = "layer.tar"
 _NODE_DRIVER: Final = "dray"
+_HOLDER_PREFIX: Final = "dray-keep-volumes-of-"
 _LABEL_ANONYMOUS: Final = ("com.docker.volume.anonymous", "")
 
 
@@ -88,6 +89,7 @@ class SavedContainers:
                 stopped.append(container)
                 with _explain_failure(f"cannot save {container.name}"):
                     await self._save(details, adopted)
+                    await self._hold_left_volumes(container, details, adopted)
         for container in stopped:  # only now, because a removal changes the links of others
             with _explain_failure(f"cannot remove {container.name}"):
                 await self._engine.remove(container.container_id)
@@ -164,6 +166,19 @@ class SavedContainers:
         )
         await asyncio.to_thread(_write_record, directory, saved)
 
+    async def _hold_left_volumes(
+        self, container: ComposeContainer, details: EngineJson, adopted: Collection[str]
+    ) -> None:
+        """Keep a prune from deleting the named volumes of a service that was not imported."""
+        left = recreation.list_volumes(details).keys() - adopted
+        left -= set(recreation.list_anonymous_volumes(details))
+        own_ids = {other.container_id for other in self._containers}
+        for entry in await self._engine.list_containers() if left else ():
+            if entry["Id"] not in own_ids:  # such as a task with an external volume
+                left -= recreation.list_volumes(entry).keys()
+        if left:
+            await self._engine.hold_volumes(_HOLDER_PREFIX + container.name, sorted(left))
+
     async def _remove_networks(self) -> None:
         """Remove the unused networks of imported projects; one may have waited for this project."""
         entries = await self._engine.list_containers()
@@ -236,6 +251,7 @@ class SavedContainers:
             await engine.unpack(key, archives.read_archive(files))
         await asyncio.to_thread(write_file, directory.with_suffix(".successor"), key.encode())
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+        await engine.remove(_HOLDER_PREFIX + container.name)
         await give_name(engine, key, container.name, self._project)  # others may link to it
         return key
 

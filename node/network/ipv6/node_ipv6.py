@@ -43,6 +43,11 @@ class NodeIpv6:
         """The ports on IPv6 addresses that the last `sync` could not bind, by service."""
         return self._proxy.refusals
 
+    @property
+    def awaits_released_port(self) -> bool:
+        """Whether another program still has the IPv6 side of a port that this node has given up."""
+        return self._port_claims.has_released(self._proxy.refused_claims)
+
     def request_check(self) -> None:
         """Make the next `sync` check everything, not only what has changed."""
         self._proxy.invalidate()
@@ -55,6 +60,8 @@ class NodeIpv6:
         is_on = bool(config.range6_cidr)
         self.router.sync(config, balancer, nft)
         owners = self._port_claims.list_owners() if is_on else {}
+        if self.awaits_released_port:
+            self._proxy.invalidate()
         self._proxy.sync(
             owners,
             keeps_others=is_on and balancer.is_handing_over,

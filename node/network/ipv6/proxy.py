@@ -55,6 +55,7 @@ class PortProxyClient:
         self._path = run_dir / SOCKET_NAME
         self._sent: object = None
         self.problems: tuple[str, ...] = ()
+        self.refused_claims: list[PortClaim] = []
         self.refusals: dict[str, tuple[PortRefusal, ...]] = {}  # of IPv6 addresses, by service
 
     def invalidate(self) -> None:
@@ -77,7 +78,7 @@ class PortProxyClient:
         """
         if self._sent == (owners, keeps_others, backends):
             return
-        self._sent, self.refusals = (owners, keeps_others, backends), {}
+        self._sent, self.refusals, self.refused_claims = (owners, keeps_others, backends), {}, []
         has_ipv6 = has_host_ipv6()
         claims = {  # sorted, so that an explicit "::" wins over an empty address
             (claim.protocol, normalize_host_ip(claim.host_ip or "::"), claim.port_number): claim
@@ -100,6 +101,7 @@ class PortProxyClient:
             self.problems = (f"published ports do not answer on IPv6: {error}",)
             return
         failed = [(claims[kind, host, port], reason) for kind, host, port, reason in failures]
+        self.refused_claims = [claim for claim, _ in failed]
         for claim, reason in failed:
             if claim.host_ip:
                 refusal = PortRefusal(str(claim), f"port {claim} cannot be bound: {reason}")

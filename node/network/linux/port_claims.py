@@ -70,6 +70,7 @@ class PortClaims:
         self.floating_addresses: Collection[str] = ()  # their ports are claimed before they arrive
         self._lock = threading.RLock()
         self._refused: deque[PortClaim] = deque(maxlen=CLAIMS_MAX)  # because they were in use
+        self._released: deque[PortClaim] = deque(maxlen=CLAIMS_MAX)
 
     def claim_port(self, claim: PortClaim, owner: str, *, takes_over: bool = False) -> str:
         """Claim a port for an owner; return why that failed, or an empty text.
@@ -205,16 +206,21 @@ class PortClaims:
         """Release an owner's other claims."""
         kept = set(claims)
         with self._lock:
-            self._ranges = {
-                claim: held
-                for claim, held in self._ranges.items()
-                if held.owner != owner or claim in kept
-            }
+            for claim in [c for c, held in self._ranges.items() if held.owner == owner]:
+                if claim not in kept:
+                    del self._ranges[claim]
+                    self._released.append(claim)
             for claim, (bound_socket, holder) in list(self._sockets_and_owners.items()):
                 if holder == owner and claim not in kept:
                     if bound_socket is not None:
                         bound_socket.close()
                     del self._sockets_and_owners[claim]
+                    self._released.append(claim)
+
+    def has_released(self, claims: Collection[PortClaim]) -> bool:
+        """Return whether this node has held one of some ports before, and has given it up."""
+        with self._lock:
+            return bool(claims) and not set(claims).isdisjoint(self._released)
 
     def close(self) -> None:
         """Release all claims."""

@@ -198,7 +198,7 @@ def test_a_compose_server_becomes_a_cluster_that_survives_it(lab_factory, tmp_pa
         made.dray(third, "import", "compose", "shop", "--yes", **access)
         takeover_s = customers.wait_until_served(started_unix_s)
         print(f"\ndowntime of the takeover: {takeover_s:.1f} s; of a restart: {restart_s:.1f} s")
-        assert set(shop.list_states().values()) == {("exited", "no")}
+        assert not shop.list_states()
         assert not customers.list_lost(server)
 
         assert server.name in made.dray(

@@ -67,6 +67,7 @@ MAP_SHARDS: Final = 64
 FACTS_PER_NODE_MAX: Final = 2_048  # without tombstones; as many as fit at 32 bytes each
 
 _ServiceFactsByNode = dict[NodeId, ServiceFacts]
+_PRESENT_RANK: Final = 3
 _GONE_STATES: Final = (MemberState.DEAD, MemberState.LEFT)
 _get_identity_and_state: Final = attrgetter("name", "address", "gossip_port", "life", "state")
 
@@ -201,20 +202,24 @@ class FactStoreView:
         if published is None:
             return None
         best: ServiceFacts | None = None
-        best_rank = (False, 0)
+        best_rank = (0, 0)
         for node_id in sorted(published):
             facts = published[node_id]
-            if best_rank >= (True, facts.service_revision):
+            if best_rank >= (_PRESENT_RANK, facts.service_revision):
                 continue
-            rank = (self._is_node_present(node_id), facts.service_revision)
+            rank = (self._rank_publisher(node_id, facts), facts.service_revision)
             if best is None or rank > best_rank:
                 best, best_rank = facts, rank
         assert best is not None, "a service is listed while a node publishes it"
         return dataclasses.replace(best, endpoints=())
 
-    def _is_node_present(self, node_id: NodeId) -> bool:
-        member = self._members.get(node_id)
-        return member is not None and member.state not in _GONE_STATES
+    def _rank_publisher(self, node_id: NodeId, facts: ServiceFacts) -> int:
+        """Rank a node for a service's settings; with revision 0, its tasks of it have stopped."""
+        if (member := self._members.get(node_id)) is None:
+            return 0
+        if member.state not in _GONE_STATES:
+            return _PRESENT_RANK if facts.service_revision else 1
+        return 2 if is_daemon_down(member) else 0  # its containers still run
 
     def endpoints(self, service: ServiceKey) -> tuple[EndpointView, ...]:
         """Return all known endpoints of a service by (slot, node id, task id)."""

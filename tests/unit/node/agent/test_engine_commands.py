@@ -7,9 +7,17 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import AttemptState, Mount, MountKind, RestartCondition, RestartPolicy
+from dray.model import (
+    AttemptState,
+    Mount,
+    MountKind,
+    PublishedPort,
+    RestartCondition,
+    RestartPolicy,
+)
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.tasks import task_steps
+from dray.node.core.gossiped_ports import pack_ports
 from dray.node.runtime.interface import ContainerState
 from tests.support.clusters.node_agent import a_task
 from tests.support.fakes.runtime import FakeRuntime
@@ -25,6 +33,7 @@ from tests.unit.node.agent.kept_containers import (
 
 FAILED = AttemptState.FAILED
 IDS = (TASK.task_id,)
+PORTS = (PublishedPort(80, 8080),)
 
 
 @pytest.fixture
@@ -213,3 +222,23 @@ async def test_a_created_task_without_an_image_fails_once(rig):
     async with rig.daemon():
         await rig.assign(a_task(stop=True), entries=(replace(keeping(), creates_container=True),))
         assert not (await rig.reached(AttemptState.REJECTED)).next_attempt_unix_s
+
+
+async def test_a_node_announces_no_port_of_a_container_that_a_user_has_stopped(rig):
+    """It does again after `docker start`."""
+
+    async def wait_for_ports(ports):
+        discovery, version = rig.discovery, -1
+        while discovery.services[TASK.slot.service_key].published != pack_ports(ports):
+            version = await discovery.changed.wait(version)
+        return discovery.services[TASK.slot.service_key].service_revision
+
+    async with rig.daemon():
+        container = rig.engine.containers[await run_first(rig, keeping(ports=PORTS))]
+        await rig.published(1)
+        rig.engine.stop_by_user(container.container_id)
+        await rig.reached(FAILED)
+        assert await wait_for_ports(()) == 0
+        rig.engine.start(container)
+        await rig.reached(RUNNING, attempt=2)
+        assert await wait_for_ports(PORTS) == 1

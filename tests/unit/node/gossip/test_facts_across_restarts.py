@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from dray.model import Fact, FactKey, FactView, Member, MemberState, ReachKind
 from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint
 from dray.node.gossip.core.facts.carryover import RETAINED_FACT_TTL_S, RestartFactRetainer
@@ -103,3 +105,18 @@ def test_dropping_a_carried_over_endpoint_is_not_an_add_only_change() -> None:
     between = reader.hear(fact("a", SUBNET.name, b"net", life=2))
     after = reader.hear(service_fact("a", 2, life=2, version=2))
     assert not after.only_adds_since(between.sequence)
+
+
+@pytest.mark.parametrize(
+    ("state", "seen", "revision"),
+    [
+        (MemberState.ALIVE, ReachKind.ANSWERED, 1),
+        (MemberState.DEAD, ReachKind.REFUSED, 1),
+        (MemberState.DEAD, ReachKind.SILENT, 0),
+    ],
+)
+def test_a_replica_on_another_node_keeps_the_ports(state, seen, revision):
+    """Also while only the daemon of that node is down."""
+    other = replace(member("a", state), seen=seen)
+    view = Reader().hear(member("b"), service_fact("b", 3, revision=0), other)
+    assert view.service_settings(WEB).service_revision == revision

@@ -1,29 +1,36 @@
-"""Connections to removed endpoints are closed promptly, with one scan for several."""
+"""The table writer closes connections to removed endpoints, and claims ports again, promptly."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 from collections.abc import AsyncIterator, Callable, Collection
+from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.errors import Unavailable
-from dray.model import FactView
+from dray.model import FactView, PublishedPort
+from dray.node.core.gossiped_ports import pack_ports
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig
 from dray.node.network import table_writer
 from dray.node.network.connection_closer import CONNTRACK_DELAY_MAX_S
 from dray.node.network.faults import NetworkFaults
+from dray.node.network.linux import port_claims
 from dray.node.network.linux.bridge_ports import HairpinModeTracker
 from dray.node.network.linux.port_claims import PortClaims
+from tests.unit.node.network import balancer_rig
 from tests.unit.node.network.balancer_rig import WrittenFirewall, heard, task
-from tests.unit.node.network.builders import LAYOUT, node_id, task_id
+from tests.unit.node.network.builders import LAYOUT, facts, node_id, task_id
 
 A, B, C, D = (f"10.192.4.{number}" for number in (3, 4, 5, 6))
+PORTS = (PublishedPort(80, 8080),)
 STEP_S = 0.3  # longer than the pause between two writes
 
 
@@ -163,3 +170,29 @@ async def test_a_start_waits_only_for_the_scan_of_its_own_address(monkeypatch) -
         node.scan_worker.gate.set()
         await starts[0]
         assert node.searches[-1] == {reused.firewall_info.address}
+
+
+@pytest.mark.parametrize("was_published", [True, False])
+async def test_only_a_port_that_was_given_up_is_claimed_as_soon_as_it_is_free(
+    monkeypatch, was_published
+):
+    """Any other one belongs to a program of the host, which may only be restarting."""
+    monkeypatch.setattr(port_claims, "_bind_port", bind := Mock())
+
+    async def announce(ports):
+        settings = replace(facts(), published=pack_ports(ports))
+        monkeypatch.setattr(balancer_rig, "facts", lambda: settings)
+        await node.serve(A)
+
+    async with following(monkeypatch) as node:
+        await announce(PORTS * was_published)
+        await announce(())
+        assert bind.return_value.close.call_count == was_published
+        bind.side_effect = OSError(errno.EADDRINUSE, "")
+        await announce(PORTS)
+        for _ in range(5):  # the connections of the other endpoints are closed meanwhile
+            await node.clock.advance(table_writer.RECLAIM_INTERVAL_S)
+        bind.reset_mock(side_effect=True)
+        for _ in range(2):
+            await node.clock.advance(table_writer.RECLAIM_INTERVAL_S)
+        assert (bind.call_count, node.clock.sleeper_count) == (was_published, 0)

@@ -18,7 +18,8 @@ from dray.node.features.takeovers.saved_containers import SavedContainers
 from dray.views import ComposeContainer
 
 ANONYMOUS = "a" * 64
-DB = ComposeContainer("old", "shop-db-1", "db", 1, True, adopted_volumes=((ANONYMOUS, "key"),))
+ADOPTED = ((ANONYMOUS, "key"), ("shop_data", "data"))
+DB = ComposeContainer("old", "shop-db-1", "db", 1, True, adopted_volumes=ADOPTED)
 NETWORK = {"Id": "n1", "Name": "shop_default", "Labels": {"com.docker.compose.project": "shop"}}
 
 
@@ -144,6 +145,13 @@ async def test_a_network_stays_for_the_stopped_container_of_another_program(serv
     server.containers["proxy"] = describe(Id="proxy")
     await server.saved.save()
     assert (list(server.containers), list(server.networks)) == (["proxy"], ["shop_default"])
+
+
+async def test_the_volume_of_a_service_that_was_left_out_stays_in_use(server):
+    """A nightly prune has spared it so far."""
+    server.hold_volumes = AsyncMock()
+    await SavedContainers(server, server, "shop", [replace(DB, adopted_volumes=ADOPTED[:1])]).save()
+    server.hold_volumes.assert_awaited_once_with("dray-keep-volumes-of-shop-db-1", ["shop_data"])
 
 
 async def test_an_undo_replaces_the_nodes_network_and_keeps_its_guests(server):
