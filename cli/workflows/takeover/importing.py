@@ -39,7 +39,7 @@ _ACTIVITY_BY_PHASE: Final = {
     TakeoverPhase.STOPPING: "stopping Compose's containers",
     TakeoverPhase.STARTING: "waiting until the services serve",
     TakeoverPhase.RETURNING: "returning to Compose's containers",
-    TakeoverPhase.CLOSING: "removing Compose's stopped containers",
+    TakeoverPhase.CLOSING: "deleting Compose's saved containers",
 }
 
 
@@ -167,7 +167,7 @@ async def _start(
 
 async def _end(client: Client, context: Context, args: argparse.Namespace, name: str) -> None:
     await client.end_takeover(name, Write(dry_run=True), is_undo=args.undo)
-    question = f"Remove Compose's containers of {name}, with their files outside volumes?"
+    question = f"Delete Compose's saved containers of {name}, with their files outside volumes?"
     if args.undo:
         question = f"Stop {name}, and run Compose's containers as they were, on the current data?"
     require_confirmation(args, context, question)
