@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from dataclasses import replace
 from typing import Final
 
 from dray.cluster.mirrors import name_mirror
 from dray.cluster.relay_messages import OpenRelay
+from dray.daemon.failures import log_failure
 from dray.errors import DrayError, NotFound, PeerMisbehaved, Unavailable
 from dray.model import NodeCondition, ServerDirectory
-from dray.names import NodeId
+from dray.names import NodeId, TaskId
 from dray.scheduler.nodes.core.directories import Version, rank_holders
+from dray.scheduler.planning.reconcile import AssignedTask
+from dray.scheduler.planning.reconcile.node_checks import list_start_needs
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.views import DirectoryAction, DirectoryCommand, DirectoryReport, MirrorState
 
 QUERY_TIMEOUT_S: Final = 60.0
 _WORK_TIMEOUT_S: Final = 1_800.0  # for a node to read or write all files
+_CATCH_UP_TIMEOUT_S: Final = 3.0  # then a command runs on the version that its node has
 _SOURCES_MAX: Final = 50  # nodes that are tried for one copy
 
 
@@ -59,6 +64,36 @@ async def ask_mirror(
     if report.mirror is None:
         raise PeerMisbehaved("a node has not reported its mirror of a directory")
     return report.mirror
+
+
+async def catch_up_mirrors(environment: SchedulerEnvironment, assigned: AssignedTask) -> None:
+    """Give a task the present files of its servers, as a reload right after an edit expects."""
+    snapshot, task, target = environment.mirror.snapshot, assigned.task, assigned.node_id
+    record = snapshot.services.get(task.slot.service_key)
+    directories = list_start_needs(record).mirrors if record else ()
+    assignment = snapshot.assignments.get(target)
+    with log_failure(environment.log, "mirror not refreshed", DrayError, TimeoutError):
+        async with asyncio.timeout(_CATCH_UP_TIMEOUT_S):
+            for directory in directories:
+                server = snapshot.node_names.get(directory.node)
+                if server and server != target and server in list_ready_nodes(environment):
+                    task_ids = tuple(t.task_id for t in assignment.tasks) if assignment else ()
+                    await _copy_present_files(environment, directory, server, target, task_ids)
+
+
+async def _copy_present_files(
+    environment: SchedulerEnvironment,
+    directory: ServerDirectory,
+    server: NodeId,
+    target: NodeId,
+    task_ids: tuple[TaskId, ...],
+) -> None:
+    old = await ask_mirror(environment, target, directory, DirectoryAction.LOCATE, MirrorState())
+    new = await ask_mirror(environment, server, directory, DirectoryAction.ADOPT, old)
+    if new.digest not in ("", old.digest):
+        version, new = Version(name_mirror(directory), new.digest), replace(new, task_ids=task_ids)
+        await copy_version(environment, version, target, is_mirror=True, first_source=server)
+        await ask_mirror(environment, target, directory, DirectoryAction.UPDATE, new)
 
 
 async def prepare_mirror(

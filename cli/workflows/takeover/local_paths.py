@@ -1,8 +1,8 @@
 """Lets the local paths of a project mean what its containers mount, whatever a checkout has.
 
 They become what `dray up` makes of them, so that the next one replaces no container: a writable
-path is a volume, here in place, a read-only directory stays the live one, and a small read-only
-file is copied from the node. The others stay bind mounts of that node.
+path is a volume, here in place, and a read-only directory or file stays the live one. The others
+stay bind mounts of that node.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Turns bind mounts of local paths into volumes of the project, or into read-only trees.
 
 A deployed mount keeps its place (`places`). For a new one, two questions decide. A writable path
-becomes a volume, and the mounts inside it become parts of that volume. A read-only directory on a
-node stays the live one, and other nodes mirror it. Any other read-only path is copied: as a tree if
-it is too large for configs, else by `mount_plan`. Volumes inside a volume or a tree are mounted
-over it.
+becomes a volume, and the mounts inside it become parts of that volume. A read-only path on a node
+stays the live one, and other nodes mirror it. Any other read-only path is copied: as a tree if it
+is too large for configs, else by `mount_plan`. Volumes inside a volume or a tree are mounted over
+it.
 
 Pure, except for the reads of `LocalMountSources`.
 """
@@ -242,8 +242,8 @@ class _DirectoryPlanner:
 
     def _choose_server_directory(self, bind: ServiceBindMount) -> ServerDirectory | None:
         """Return the server's directory that a read-only mount shows; None: it gets a copy."""
-        cluster, source = self._cluster, self._files.read_source(bind.path)
-        if bind.path in cluster.copied_paths or source.kind is MountSourceKind.FILE:
+        cluster = self._cluster
+        if bind.path in cluster.copied_paths:
             return None
         if bind.path not in cluster.moved_paths:
             if self._was_copied(bind) or self._stays_empty(bind):
@@ -258,8 +258,7 @@ class _DirectoryPlanner:
 
     def _can_be_mirrored(self, bind: ServiceBindMount) -> bool:
         read = self._files.read_source
-        kinds = (MountSourceKind.DIRECTORY, MountSourceKind.EMPTY_DIRECTORY)
-        if read(bind.path).kind not in kinds:
+        if read(bind.path).kind in (MountSourceKind.MISSING, MountSourceKind.OTHER):
             return False
         if any(policy.volume == bind.mount.source for policy in self._project.backups):
             return False
@@ -296,7 +295,8 @@ class _DirectoryPlanner:
         mount, source = bind.mount, self._files.read_source(bind.path)
         nested = self._roots_by_parent.get(bind.path, [])
         is_small_file = source.kind is MountSourceKind.FILE and source.files is not None
-        if bind.path in self._on_nodes or (is_small_file and self._was_copied(bind)):
+        stays_copy = self._was_copied(bind) and bind.path not in self._cluster.moved_paths
+        if bind.path in self._on_nodes or (is_small_file and stays_copy):
             return [mount]
         if (shipped := self._find_root(bind.path)) is not None:
             part = posixpath.relpath(bind.path, shipped.path)

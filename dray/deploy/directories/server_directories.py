@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from dray.cluster.mirrors import digest_contents
 from dray.cluster.notices import Notice, NoticeKind
 from dray.compose.mounts.directory_plan import DirectoryPlan, ShippedPath, list_server_directories
-from dray.compose.mounts.local_mounts import LocalMountSources
+from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose.mounts.mount_plan import ClusterFacts
 from dray.deploy.directories.scan import DiskSource, ScanOptions, read_version
 from dray.errors import FailedPrecondition
@@ -64,7 +64,7 @@ async def check_server_directories(
                 f"{directory.node}, which {problem}. Change it there, or use copies of the "
                 f"checkout from now on with `dray up --place {directory.key}=copy`"
             )
-            text += ", or this directory with `=server`" if is_on_this_host else ""
+            text += ", or this one with `=server`" if is_on_this_host else ""
             notices.append(Notice(NoticeKind.SERVER_DIRECTORY_KEPT, directory.key, text))
     return cluster, notices
 
@@ -108,8 +108,9 @@ def _compare(files: LocalMountSources, path: str, report: DirectoryReport) -> st
     """Return how a server's directory differs from a local one; empty: it has the same files."""
     assert report.mirror is not None
     options = ScanOptions(files.project_directory, "", sends_data=True)
+    shipped = ShippedPath(path, is_file=files.read_source(path).kind is MountSourceKind.FILE)
     try:
-        manifest = read_version(DiskSource(), ShippedPath(path), options).manifest
+        manifest = read_version(DiskSource(), shipped, options).manifest
     except FailedPrecondition as error:
         return f"may differ from this checkout, where it {error.message}"
     is_same = digest_contents(manifest) == report.mirror.content_digest

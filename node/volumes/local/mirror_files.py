@@ -1,8 +1,12 @@
-"""Reads a server's directory into versions, and writes those into a mirror. It blocks."""
+"""Reads a server's directory into versions, and writes those into a mirror. It blocks.
+
+A single file is treated as a directory that has only that file, with the flag `MOUNTED`.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import os
 import posixpath
@@ -17,6 +21,7 @@ from dray.cluster.directories import (
     EMPTY_DIGEST,
     FILES_MAX,
     Entry,
+    EntryFlag,
     EntryKind,
     Manifest,
 )
@@ -31,6 +36,7 @@ _PIECE_BYTES: Final = 1_048_576
 _DEPTH_MAX: Final = 100  # each level holds a file descriptor
 _SETTLED_AGE_NS: Final = 2 * 10**9  # a second write within a clock tick leaves the same times
 _Signature = tuple[int, int, int]
+_Digests = dict[tuple[str, _Signature], str]  # by path and signature
 
 
 class MirrorFiles:
@@ -41,8 +47,8 @@ class MirrorFiles:
         self._store = store
         self._state_path = store.directory / "state"
         self._unfinished_path = store.directory / "unfinished"
-        self.path = store.directory / "files"  # what containers mount
-        self._digests: dict[tuple[str, _Signature], str] = {}
+        self.path = store.directory / "files"
+        self._digests: _Digests = {}
         self._captured_ns = 0  # by the clock that stamps files
 
     def read_state(self) -> MirrorState:
@@ -57,15 +63,22 @@ class MirrorFiles:
         """Return whether the mirror has received a version."""
         return bool(self.read_state().digest) and self.path.is_dir()
 
+    def locate_mount_source(self) -> Path:
+        """Return what containers mount: the mirror's directory, or its single file."""
+        if len(os.listdir(self.path)) != 1:  # a large manifest is not read
+            return self.path
+        last = (self._store.read_manifest(self.read_state().digest) or Manifest()).entries[-1]
+        return self.path / last.path if last.flags & EntryFlag.MOUNTED else self.path
+
     def inspect(self, path: str) -> MirrorState:
         """Report what the server's directory contains, and store nothing."""
-        if not os.path.isdir(path):
+        if not can_be_mirrored(path):
             return MirrorState(is_missing=True)
         return MirrorState(content_digest=digest_contents(self._read(path, is_stored=False)))
 
     def capture(self, path: str, sequence_min: int) -> MirrorState:
         """Store the present files of the server's directory as the latest version."""
-        if not os.path.isdir(path):
+        if not can_be_mirrored(path):
             return MirrorState(is_missing=True)
         for kind in ("manifests", "contents", "incoming"):
             self._store.create(kind)
@@ -131,26 +144,49 @@ class MirrorFiles:
                     path.unlink()
 
     def _read(self, directory: str, *, is_stored: bool) -> Manifest:
+        if os.path.isfile(directory):
+            return self._read_single_file(directory, is_stored=is_stored)
         with _open(directory, os.O_DIRECTORY) as root:
             _check_limits(root)
-            entries, digests = [_make_entry("", EntryKind.DIRECTORY, os.fstat(root))], {}
+            entries = [_make_entry("", EntryKind.DIRECTORY, os.fstat(root))]
+            digests: _Digests = {}
             for path, parent, status in _walk(root):
-                name, key = posixpath.basename(path), (path, _sign(status))
+                name = posixpath.basename(path)
                 if stat.S_ISDIR(status.st_mode):
                     entries.append(_make_entry(path, EntryKind.DIRECTORY, status))
                 elif stat.S_ISLNK(status.st_mode):
                     text = os.readlink(name, dir_fd=parent)
                     entries.append(_make_entry(path, EntryKind.LINK, status, text))
                 elif stat.S_ISREG(status.st_mode):
-                    digest = self._digests.get(key, "") if status.st_size else EMPTY_DIGEST
-                    is_settled = self._captured_ns - status.st_ctime_ns > _SETTLED_AGE_NS
-                    if not digest or (is_stored and self._lacks_content(digest)):
-                        digest = self._read_file(parent, name, status.st_size, is_stored)
-                    if is_settled:
-                        digests[key] = digest
+                    digest = self._digest_file(path, parent, status, digests, is_stored)
                     entries.append(_make_entry(path, EntryKind.FILE, status, digest))
         self._digests = digests
         return Manifest(tuple(sorted(entries)))
+
+    def _read_single_file(self, path: str, *, is_stored: bool) -> Manifest:
+        """Like the engine, follow a link at the path, such as a certificate's."""
+        directory, name = os.path.split(os.path.realpath(path))
+        digests: _Digests = {}
+        with _open(directory, os.O_DIRECTORY) as parent:
+            status = os.stat(name, dir_fd=parent)
+            if status.st_size > BYTES_MAX:
+                raise FailedPrecondition(f"it has more than {BYTES_MAX // 10**9} GB")
+            digest = self._digest_file(name, parent, status, digests, is_stored)
+        self._digests = digests
+        file = _make_entry(posixpath.basename(path), EntryKind.FILE, status, digest)
+        return Manifest((Entry("", EntryKind.DIRECTORY), file._replace(flags=EntryFlag.MOUNTED)))
+
+    def _digest_file(
+        self, path: str, parent: int, status: os.stat_result, settled: _Digests, is_stored: bool
+    ) -> str:
+        """Return a file's digest, and add it to `settled` if the next pass may rely on it."""
+        key = (path, _sign(status))
+        digest = self._digests.get(key, "") if status.st_size else EMPTY_DIGEST
+        if not digest or (is_stored and self._lacks_content(digest)):
+            digest = self._read_file(parent, posixpath.basename(path), status.st_size, is_stored)
+        if self._captured_ns - status.st_ctime_ns > _SETTLED_AGE_NS:
+            settled[key] = digest
+        return digest
 
     def _lacks_content(self, digest: str) -> bool:
         return digest != EMPTY_DIGEST and not self._store.locate("contents", digest).exists()
@@ -178,6 +214,9 @@ class MirrorFiles:
                 path.mkdir(0o700)
             _set_attributes(path, entry)
             return
+        is_mounted = entry.flags & EntryFlag.MOUNTED and path.is_file(follow_symlinks=False)
+        if is_mounted and self._overwrite(path, entry):
+            return
         partial = self._store.create("incoming") / "entry"
         partial.unlink(missing_ok=True)
         if entry.kind is EntryKind.LINK:
@@ -191,11 +230,32 @@ class MirrorFiles:
             remove_tree(str(path))
         partial.rename(path)
 
+    def _overwrite(self, path: Path, entry: Entry) -> bool:
+        """Change a file in place, as its containers see only that; False: it is being executed."""
+        try:
+            file = path.open("r+b")
+        except OSError as error:
+            if error.errno != errno.ETXTBSY:
+                raise
+            return False
+        with file:
+            _set_attributes(path, entry)  # first, since the new content may be private
+            if entry.size_bytes:
+                with self._store.locate("contents", entry.content).open("rb") as content:
+                    shutil.copyfileobj(content, file)
+            file.truncate()
+        return True
+
     def _remove_others(self, kept: set[str]) -> None:
         for parent, directories, files in os.walk(self.path, topdown=False):
             for path in (Path(parent, name) for name in (*directories, *files)):
                 if str(path.relative_to(self.path)) not in kept:
                     (path.rmdir if _is_directory(path) else path.unlink)()
+
+
+def can_be_mirrored(path: str) -> bool:
+    """Return whether a server has a directory or a regular file at a path."""
+    return os.path.isdir(path) or os.path.isfile(path)
 
 
 @contextlib.contextmanager

@@ -1,9 +1,8 @@
-"""Gives tasks a server's read-only directory: itself on that server, and a mirror elsewhere."""
+"""Gives tasks a server's read-only directory or file: itself there, and a mirror elsewhere."""
 
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,7 +16,7 @@ from dray.names import TaskId
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.volumes.local.directories import LocalDirectories
-from dray.node.volumes.local.mirror_files import MirrorFiles
+from dray.node.volumes.local.mirror_files import MirrorFiles, can_be_mirrored
 from dray.node.volumes.local.store import CONTENT_TTL_S, VersionStore
 from dray.node.volumes.pool.blocking import run_to_end
 from dray.node.volumes.tree import remove_tree
@@ -71,7 +70,7 @@ class Mirrors:
 
     async def _find_files(self, directory: ServerDirectory, task_id: TaskId) -> str:
         is_here = directory.node == self._node_name and directory.path.startswith("/")
-        if is_here and await asyncio.to_thread(os.path.isdir, directory.path):
+        if is_here and await asyncio.to_thread(can_be_mirrored, directory.path):
             return directory.path
         mirror = self._get(name_mirror(directory))
 
@@ -83,7 +82,7 @@ class Mirrors:
         await wait_at_most(wait_for_refresh(), _REFRESH_TIMEOUT_S)
         if not await mirror.call(mirror.files.has_files):
             raise Unavailable(f"waits for the files of {directory.path} on {directory.node}")
-        return str(mirror.files.path)
+        return str(await mirror.call(mirror.files.locate_mount_source))
 
     async def execute(self, command: DirectoryCommand, state: MirrorState) -> MirrorState:
         """Execute a command of the leader that transfers no files."""
@@ -111,7 +110,8 @@ class Mirrors:
         containers = await self._runtime.list_mounts() if paths else ()
         mounted = {path for container in containers for path in container.read_only_paths}
         for path in paths:
-            if str((mirror := self._get(path.name)).files.path) not in mounted:
+            mirror = self._get(path.name)
+            if not any(Path(source).is_relative_to(mirror.files.path) for source in mounted):
                 await mirror.call(remove_tree, str(path))
                 del self._mirrors[path.name]
 

@@ -31,6 +31,7 @@ from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
 from dray.scheduler.features.volumes.steps.transfers import CONTENT_PATH
 from dray.scheduler.features.volumes.uploads import restore_from_client
+from dray.scheduler.nodes.directories import catch_up_mirrors
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.users import list_tasks
@@ -106,6 +107,8 @@ class ContainerHandlers(RelayHandlers):
         self._check_may_enter(opened, assigned)
         start = _pin_exec_to_task(start, assigned)
         self._check_access(opened, start)
+        if start.command or start.signal:
+            await catch_up_mirrors(self._environment, assigned)
         relay_request = OpenRelay(exec=start)
         async with self._environment.relays.open(assigned.node_id, relay_request) as relay:
             yield cluster_pb2.ExecResponse(

@@ -43,6 +43,8 @@ from dray.scheduler.features.directories.core import list_mirror_users
 from dray.scheduler.features.directories.mirroring import MirroredDirectory
 from dray.scheduler.nodes import starts
 from dray.scheduler.nodes.core.directories import Version
+from dray.scheduler.nodes.directories import catch_up_mirrors
+from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.node_checks import ImageCheck
 from dray.scheduler.store.core.codec import encode
@@ -128,6 +130,33 @@ async def test_a_read_only_directory_is_live_on_its_server_and_mirrored_elsewher
         rig.made.lead()
         failed_over = await start(MirroredDirectory(environment, directory), 2, 3)
         assert await rig.read(failed_over) == {"pem": "later"}
+
+
+async def test_a_read_only_file_is_the_servers_own_and_reaches_a_command_elsewhere(tmp_path, up):
+    """A deployed copy stays until a user asks; after that, no checkout and no edit replaces it."""
+    file, path = "./pem:/pem:ro", tmp_path / "server/site/pem"
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({"server/site/pem": "first", "pc/site/pem": "first"})
+        await up(rig, "pc/site", file)
+        await up(rig, "server/site", file)
+        assert (await client.get_project("site")).spec.configs
+        await up(rig, "server/site", file, "--place", f"{path}=server")
+        mount, environment = await get_mount(client), rig.made.first.environment
+        [directory] = list_mirror_users(environment.mirror.snapshot)
+        assert not await MirroredDirectory(environment, directory).refresh({node_id(2): ("t",)})
+        [here], [there] = [await n.mirrors.prepare_mounts([mount], "t") for n in rig.nodes.values()]
+        assert here.source == str(path)
+        assert "not sent" not in await up(rig, "pc/site", file)
+
+        with await asyncio.to_thread(Path(there.source).open) as mounted:
+            await rig.write({"server/site/pem": "new"})
+            task = Mock(slot=Mock(service_key=ServiceKey("site", "web")))
+            await catch_up_mirrors(environment, AssignedTask(node_id(2), task))
+            assert await asyncio.to_thread(mounted.read) == "new"
+        await up(rig, "server/site", file)
+        assert "./pem is not sent" in await up(rig, "pc/site", file)
+        await up(rig, "other/site", file)
+        assert await get_mount(client) == mount
 
 
 async def test_a_node_gets_a_servers_directory_before_a_task_stops(tmp_path, up, monkeypatch):
@@ -622,7 +651,7 @@ async def test_a_restart_sends_a_servers_edit_of_a_copied_file_or_names_it(
         path = tmp_path / directory / "site/app.ini"
         await rig.write({f"{directory}/site/app.ini": "first"})
         await asyncio.to_thread(path.chmod, mode)
-        await up(rig, f"{directory}/site", "./app.ini:/app.ini:ro")
+        await up(rig, f"{directory}/site", "./app.ini:/app.ini:ro", "--place", f"{path}=copy")
 
         def get_digests():
             return [

@@ -54,3 +54,23 @@ def test_a_servers_own_mirror_follows_its_directory(tmp_path):
     (source / "pem").write_text("renewed")
     server.capture(str(source), 0)
     assert (server.path / "pem").read_text() == "renewed"
+
+
+def test_the_mirror_of_a_file_follows_a_link_and_keeps_the_inode_that_containers_have(tmp_path):
+    """A renewal points the link at a new certificate."""
+    stores = [VersionStore(tmp_path / name, "mirror") for name in ("server", "other")]
+    server, mirror = map(MirrorFiles, stores)
+    link, inodes = tmp_path / "live.pem", set()
+    for number, text in enumerate(("a long first one", "short", "")):
+        (file := tmp_path / f"{number}.pem").write_text(text)
+        file.chmod(0o600 + number)
+        link.unlink(missing_ok=True)
+        link.symlink_to(file)
+        state = server.capture(str(link), 0)
+        for name in ("manifests", "contents"):
+            shutil.copytree(*(store.create(name) for store in stores), dirs_exist_ok=True)
+        mirror.update(state)
+        mounted = mirror.locate_mount_source()
+        assert (mounted.read_text(), mounted.stat().st_mode) == (text, file.stat().st_mode)
+        inodes.add(mounted.stat().st_ino)
+    assert len(inodes) == 1
