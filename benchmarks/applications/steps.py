@@ -265,10 +265,12 @@ class Operator:
             if not (directory := installation.application.host_directory):
                 return
             command = ["find", directory, "-type", "f", "-printf", r"%P %s %T@\n"]
-            before = self._hosts.run(command, checkout).stdout
+            before = self._hosts.run(command, checkout)
             if installation.write():
-                outcome.is_directory_stale = self._hosts.run(command, checkout).stdout == before
-                outcome.is_directory_elsewhere = not checkout.host or "DRAY-RETIRED" in before
+                after = self._hosts.run(command, checkout)
+                is_retired = "DRAY-RETIRED" in before.stdout or "Permission denied" in before.stderr
+                outcome.is_directory_stale = after.stdout == before.stdout
+                outcome.is_directory_elsewhere = not checkout.host or is_retired
 
         self._for_all(read_directory)
 

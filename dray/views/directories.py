@@ -44,7 +44,8 @@ class HostPathReport:
         project: Name of the project.
         key: The volume's key in its project.
         volume: Name of the Docker volume.
-        path: The absolute path.
+        path: The absolute path; empty: the node only keeps the name of a volume that has moved
+            away.
         is_removed: The volume was removed from the node, which does not know whether its data has
             moved.
         is_retired: The node has marked the path as retired.

@@ -123,6 +123,8 @@ class StorageRemoval:
             seconds; 0: all of it.
         removes_kept_containers: The containers of stopped services go with their anonymous volumes,
             as they always do with named ones. Otherwise, such a volume stays.
+        has_moved: The volumes' data is on another node, so the node makes jobs fail that use their
+            names.
     """
 
     images: tuple[str, ...] = ()
@@ -130,6 +132,7 @@ class StorageRemoval:
     build_cache: bool = False
     build_cache_unused_s: int = 0
     removes_kept_containers: bool = False
+    has_moved: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,6 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from unittest import mock
 
 from benchmarks.scheduler.fleet.container_counts import IMAGES, Census
@@ -97,7 +96,7 @@ async def probe_real_peers(config, peers, tunnel_mtu: int):
 def replace_docker(engine: FakeEngine) -> Iterator[None]:
     """Replace the parts of the daemon that need real containers or real peers."""
     runtime = FakeRuntime(engine)
-    runtime.host_paths = SimpleNamespace(protect_disks=mock.AsyncMock())  # it mounts nothing
+    runtime.host_paths = mock.AsyncMock()  # it mounts nothing
     with (
         mock.patch.object(server, "PoolRuntime", return_value=runtime),
         mock.patch.object(components, "DockerNetworkClient", BridgeNetworks),

@@ -100,7 +100,7 @@ class HostPathReport(_message.Message):
     volume: _builtins.str
     """Name of the Docker volume."""
     path: _builtins.str
-    """The absolute path."""
+    """The absolute path; empty: the node only keeps the name of a volume that has moved away."""
     is_removed: _builtins.bool
     """The volume was removed from the node, which does not know whether its data has moved."""
     is_retired: _builtins.bool

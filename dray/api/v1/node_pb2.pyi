@@ -3796,6 +3796,7 @@ class StorageRemoval(_message.Message):
     BUILD_CACHE_FIELD_NUMBER: _builtins.int
     BUILD_CACHE_UNUSED_S_FIELD_NUMBER: _builtins.int
     REMOVES_KEPT_CONTAINERS_FIELD_NUMBER: _builtins.int
+    HAS_MOVED_FIELD_NUMBER: _builtins.int
     build_cache: _builtins.bool
     """Also remove the build cache."""
     build_cache_unused_s: _builtins.int
@@ -3804,6 +3805,8 @@ class StorageRemoval(_message.Message):
     """The containers of stopped services go with their anonymous volumes, as they always do with
     named ones. Otherwise, such a volume stays.
     """
+    has_moved: _builtins.bool
+    """The volumes' data is on another node, so the node makes jobs fail that use their names."""
     @_builtins.property
     def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Images, by names with tags or digests, or by ids. An image goes with its last name. At most
@@ -3822,10 +3825,11 @@ class StorageRemoval(_message.Message):
         build_cache: _builtins.bool = ...,
         build_cache_unused_s: _builtins.int = ...,
         removes_kept_containers: _builtins.bool = ...,
+        has_moved: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["build_cache", b"build_cache", "build_cache_unused_s", b"build_cache_unused_s", "images", b"images", "removes_kept_containers", b"removes_kept_containers", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["build_cache", b"build_cache", "build_cache_unused_s", b"build_cache_unused_s", "has_moved", b"has_moved", "images", b"images", "removes_kept_containers", b"removes_kept_containers", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

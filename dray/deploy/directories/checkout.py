@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import posixpath
 import re
 from collections.abc import Collection, Iterator, Mapping, Set
@@ -305,6 +306,8 @@ class CheckoutDirectories:
                 return None
         if location.is_in_place and is_here:
             return None
+        if location.left_unix_s and self._find_seal_note(path):
+            return None
         if self._is_retired(path):
             return self._read_edits(path, location.left_unix_s)
         deployed_modes = self._deployed_modes.get(path.path)
@@ -329,7 +332,7 @@ class CheckoutDirectories:
     def _refuse_foreign_retired(self) -> None:
         """Refuse a directory whose data has left it under another project's name."""
         for path in self._selected or ():
-            note = posixpath.join(path.path, RETIRED_NOTE)
+            note = self._find_seal_note(path) or posixpath.join(path.path, RETIRED_NOTE)
             is_new = not (path.is_file or self._is_known(self._volumes[path.key]))
             if is_new and self._files.read_source(note).kind is MountSourceKind.FILE:
                 raise FailedPrecondition(
@@ -338,6 +341,12 @@ class CheckoutDirectories:
                     hint="deploy under that project's name with `-p NAME`; or bring the data back "
                     "with `dray volume move` first. To use it as it is, remove that file",
                 )
+
+    def _find_seal_note(self, path: ShippedPath) -> str:
+        """Return the note beside a retired path that its node has made unreadable; empty: none."""
+        note = f"{path.path}.{RETIRED_NOTE}"
+        has_note = self._files.read_source(note).kind is MountSourceKind.FILE
+        return note if has_note and not os.access(path.path, os.R_OK) else ""
 
     def _is_retired(self, path: ShippedPath) -> bool:
         """Return whether a directory of this host was its volume, until the data left it."""
@@ -372,9 +381,15 @@ class CheckoutDirectories:
         for path in filter(self._is_retired, self._selected or ()):
             text = (
                 f"{path.key} is retired: its data is now in volume {self._project}/{path.key} on "
-                f"{self._locations[path.key].node}. Files that you add or edit here are sent "
-                "there, but deleting one of its old files has no effect"
+                f"{self._locations[path.key].node}. "
             )
+            if note := self._find_seal_note(path):
+                text += f"It cannot be read here, so nothing is sent: see {self._label(note)}"
+            else:
+                text += (
+                    "Files that you add or edit here are sent there, but deleting one of its old "
+                    "files has no effect"
+                )
             self.notices.append(Notice(NoticeKind.RETIRED_PATH, path.key, text))
 
     def _describe_copied(self) -> None:

@@ -11,6 +11,7 @@ from dray.node.daemon.node import Feature, Node
 from dray.node.session.relays import Relay
 from dray.node.system.signals import wait_at_most
 from dray.node.volumes.local.directories import LocalDirectories
+from dray.node.volumes.pool.runtime import unmark_moved_volume
 from dray.views import DirectoryAction, DirectoryCommand, DirectoryReport
 
 SWEEP_INTERVAL_S: Final = 3_600.0
@@ -105,6 +106,8 @@ async def _work_on_volume(node: Node, command: DirectoryCommand) -> DirectoryRep
     }
     if command.action in changes:
         await changes[command.action](volume.name)
+        if not command.path and command.action is not DirectoryAction.RETIRE:
+            await unmark_moved_volume(node.runtime, volume.name)
         node.agent.volumes_changed.notify()
         return DirectoryReport()
     with node.volume_transfers.lock(volume.name):

@@ -25,7 +25,7 @@ from dray.node.agent.tasks.images import PlatformChecker
 from dray.node.daemon.node import Feature, Node
 from dray.node.features.images.emulation import find_emulated_architectures
 from dray.node.runtime.core.images import parse_credentials
-from dray.node.runtime.core.volumes import LABEL_VOLUME_KEY
+from dray.node.runtime.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
 from dray.node.runtime.interface import (
     PullProgress,
     PullResult,
@@ -38,6 +38,7 @@ from dray.node.runtime.project_images import ImageStore, ProjectImages, find_by_
 from dray.node.session.relays import Relay, make_unsupported_error
 from dray.node.session.reports import to_pull_progress_message
 from dray.node.system.signals import cancel_and_discard
+from dray.node.volumes.pool.runtime import mark_moved_volume
 from dray.utils.chunks import prepend_chunk
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import (
@@ -140,10 +141,13 @@ async def _remove_storage(node: Node, relay: Relay, removal: StorageRemoval) -> 
         try:
             volume = await node.runtime.find_volume(name)
             # `dray prune` removes anonymous volumes, and must not cost a service its container.
-            key = dict(volume.labels).get(LABEL_VOLUME_KEY, "") if volume else ""
+            labels = dict(volume.labels) if volume else {}
+            project, key = labels.get(LABEL_VOLUME_PROJECT, ""), labels.get(LABEL_VOLUME_KEY, "")
             if volume and (removal.removes_kept_containers or not parse_anonymous_key(key)):
                 await node.agent.remove_kept_containers(name)
             refused = await node.runtime.remove_volume(name)
+            if removal.has_moved and refused is None:
+                await mark_moved_volume(node.runtime, name, project, key)
         finally:  # the engine may have removed it despite an error
             node.agent.volumes_changed.notify()
         await relay.send(StorageRemoved(name, refused.message if refused else ""))

@@ -18,6 +18,7 @@ from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_
 from dray.node.runtime.docker.core.answers import EngineJson, volume_from_json
 from dray.node.runtime.docker.core.create_request import LABEL_CLUSTER_ID, JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
+from dray.node.runtime.docker.core.moved_volumes import is_marker
 from dray.node.runtime.docker.core.storage import (
     KEEPER_LABEL,
     build_storage_report,
@@ -65,9 +66,8 @@ async def read_storage(
     usage = await _read_disk_usage(client) if with_sizes else {}
     users = await _remove_stale_helpers(client, containers)
     images = [image for image in images if image.get("RepoTags") != [f"{HELPER_IMAGE}:latest"]]
-    return build_storage_report(
-        images, volumes.get("Volumes") or (), users, usage, kept_ids, replaced_ids
-    )
+    stored = [volume for volume in volumes.get("Volumes") or () if not is_marker(volume)]
+    return build_storage_report(images, stored, users, usage, kept_ids, replaced_ids)
 
 
 async def _remove_stale_helpers(
@@ -135,6 +135,8 @@ async def _inspect_volume(client: EngineClient, name: str) -> EngineJson:
         details: EngineJson = await client.call("GET", f"/volumes/{quote_path_segment(name)}")
     except EngineApiError as error:
         raise NotFound(f"there is no volume {name} on this node") from error
+    if is_marker(details):
+        raise NotFound(f"volume {name} has moved to another node")
     return details
 
 

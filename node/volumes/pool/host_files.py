@@ -1,4 +1,4 @@
-"""Marks, sets aside and returns the files at a server's path. Functions block.
+"""Marks, seals, sets aside and returns the files at a server's path. Functions block.
 
 Nothing here deletes a file, except for dray's own notes.
 """
@@ -22,6 +22,7 @@ from dray.data.catalogue import FILE_HEAD_BYTES, is_data_file
 from dray.errors import ResourceExhausted
 from dray.machine.disk_space import free_bytes_min
 from dray.node.volumes.capture.mounts import is_within
+from dray.node.volumes.pool import seals
 from dray.node.volumes.pool.btrfs import sync_directory
 from dray.node.volumes.pool.host_mounts import (
     is_mount_point,
@@ -74,6 +75,36 @@ def mark_retired(record: HostPathRecord) -> None:
     if os.path.lexists(record.real_path):
         _write_note(locate_retired_note(record), os.fsencode(text))
         _remove_placeholder(record)
+
+
+def locate_seal_note(record: HostPathRecord) -> str:
+    """Return the path of the note beside a sealed path. Users remove it to lift the seal."""
+    return f"{record.real_path}.{RETIRED_NOTE}"
+
+
+def seal(record: HostPathRecord) -> None:
+    """Make a retired path unreadable, unless that would hide a disk."""
+    if list_disks_below(record.real_path):
+        return
+    text = (
+        f"{record.path} cannot be read, so that no job takes it for the current data.\n"
+        f"That is in volume {record.project}/{record.key} on another node: see `dray volume ls`.\n"
+        f"`dray volume move {record.project} NODE` brings it back to this node.\n"
+        "To use the path without that data, change its jobs first, then remove this file.\n"
+    )
+    _write_note(locate_seal_note(record), os.fsencode(text))
+    if record.is_file:
+        create_placeholder(record)
+    seals.seal(record.real_path)
+
+
+def unseal(record: HostPathRecord) -> None:
+    """Undo `seal`. The note of `mark_retired` stays."""
+    seals.unseal(record.real_path)
+    if record.is_file:  # it has only one note
+        _remove_placeholder(record)
+    else:
+        _remove_note(locate_seal_note(record))
 
 
 def remove_retired_note(record: HostPathRecord) -> None:

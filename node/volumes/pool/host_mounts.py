@@ -149,9 +149,16 @@ def bind_read_only(source: str, path: str) -> None:
         raise
 
 
-def _mount(source: str, target: str, flags: int) -> None:
+def mount_file_system(kind: str, source: str, path: str, options: str = "") -> None:
+    """Mount a new file system of a type such as "overlay"."""
+    _mount(source, path, 0, kind.encode(), os.fsencode(options))
+
+
+def _mount(
+    source: str, target: str, flags: int, kind: bytes | None = None, options: bytes | None = None
+) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
-    if libc.mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None):
+    if libc.mount(os.fsencode(source), os.fsencode(target), kind, ctypes.c_ulong(flags), options):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 

@@ -2,7 +2,8 @@
 
 At first the directory itself is the volume. Once the data is elsewhere on the node, such as in the
 pool, the old files are set aside and the data is mounted at the path. When the leader reports that
-the data is on another node, the path gets a note. A hard-linked data file is treated alike.
+the data is on another node, the path gets a note and a seal. A hard-linked data file is treated
+alike.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from dray.node.runtime.core.volumes import find_in_place_directory
 from dray.node.runtime.interface import Runtime
 from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.capture.mounts import is_within
-from dray.node.volumes.pool import host_files, host_mounts, host_records
+from dray.node.volumes.pool import host_files, host_mounts, host_records, seals
 from dray.node.volumes.pool.blocking import measure_directory, run_to_end
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.node.volumes.pool.host_records import HostPathRecord
@@ -133,6 +134,15 @@ class HostPaths:
             if self._legacy_volumes:
                 await _call(host_mounts.isolate_engine_mounts, self._legacy_volumes)
 
+    async def restore_seals(self) -> None:
+        """Seal the paths again that were sealed before a reboot; it needs no engine."""
+        with log_failure(self._log, "retired paths not sealed", DrayError):
+            for record in await self.list_records():
+                with log_failure(self._log, "retired path not sealed", DrayError):
+                    note = host_files.locate_seal_note(record)
+                    if record.is_retired and await _call(os.path.lexists, note):
+                        await _call(host_files.seal, record)
+
     @contextlib.asynccontextmanager
     async def replacing(self, name: str) -> AsyncIterator[None]:
         """Unmount a volume from its path while its data is replaced, then mount the new data.
@@ -174,12 +184,15 @@ class HostPaths:
             retired = replace(self._records[name], is_retired=True, was_outdated=True)
             await self._store(replace(retired, is_removed=False, left_unix_s=left_unix_s))
             self._log.warning("directory retired", volume=name, path=record.path)
+            with log_failure(self._log, "retired path not sealed", DrayError):  # `_sync` retries
+                await self._keep_sealed(self._records[name])
         await self._sync(name)
 
     async def resume(self, name: str) -> None:
         """Make a retired path live again, since this node has the current data."""
         async with self._lock(name) as record:
             if record is not None and record.is_retired:
+                await _call(host_files.unseal, record)
                 await self._store(replace(record, is_retired=False))
         await self._sync(name)
 
@@ -216,8 +229,11 @@ class HostPaths:
         """Replace the mount at a path by a copy of the data; return whether that was needed.
 
         If the volume stays and the daemon starts again, it mounts the volume again.
+        A retired path becomes readable.
         """
         async with self._lock(name) as record:
+            if record is not None and record.is_retired:
+                await _call(host_files.unseal, record)
             return record is not None and await self._copy_back(record)
 
     async def _unmount(self, record: HostPathRecord) -> None:
@@ -237,12 +253,28 @@ class HostPaths:
             try:
                 if record.should_be_live:
                     await self._make_live(record)
+                elif record.is_retired:
+                    await self._keep_sealed(record)
                 if (record := self._records.get(name)) is not None:
                     self._problems[name] = await _call(_describe_problem, record)
             except Unavailable, DeadlineExceeded:  # the engine is down; the next pass retries
                 return
             except DrayError as error:
                 self._problems[name] = f"does not show the current data: {error.message}"
+
+    async def _keep_sealed(self, record: HostPathRecord) -> None:
+        """Keep a retired path unreadable for as long as users leave its note."""
+        if record.has_compose_files:  # users deploy from it
+            return
+        if await _call(seals.is_sealed, record.real_path):
+            if not await _call(os.path.lexists, host_files.locate_seal_note(record)):
+                await _call(host_files.unseal, record)
+                await _call(host_files.remove_retired_note, record)
+        elif await _call(os.path.lexists, host_files.locate_retired_note(record)):
+            # After a start without the data, the files are a copy that users may still recover.
+            is_copy = await self._find_in_place_directory(record.volume)
+            if not (is_copy or self._find_volume_inside(record)):
+                await _call(host_files.seal, record)
 
     async def _make_live(self, record: HostPathRecord) -> None:
         name, path = record.volume, record.real_path
@@ -383,6 +415,8 @@ class HostPaths:
             await run_to_end(write())
 
     async def _forget(self, record: HostPathRecord) -> None:
+        if record.is_retired:
+            await _call(host_files.unseal, record)
         await _call(host_mounts.unmount_volume, record.volume, record.real_path)
         await _call(host_records.remove_record, self._root, record)
         self.forget_writers(record.volume)
@@ -415,7 +449,8 @@ def _describe_problem(record: HostPathRecord) -> str:
 
 
 def _list_problems(record: HostPathRecord) -> Iterator[str]:
-    if record.is_retired and os.path.lexists(note := host_files.locate_retired_note(record)):
+    notes = (host_files.locate_seal_note(record), host_files.locate_retired_note(record))
+    if record.is_retired and (note := next(filter(os.path.lexists, notes), "")):
         yield (
             "is retired, because its data is now on another node. "
             f"To leave it there, change the jobs that use this path and remove {note}"

@@ -11,15 +11,25 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.directories import is_directory_key
 from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.node.runtime.core.volumes import build_in_place_request, find_in_place_directory
 from dray.node.runtime.docker.adapter import DockerRuntime
+from dray.node.runtime.docker.core.answers import EngineJson
+from dray.node.runtime.docker.core.moved_volumes import LABEL_MOVED, is_marker
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.storage import open_volume
-from dray.node.runtime.interface import RefusalKind, Refused, Runtime, StartResult, Volume
+from dray.node.runtime.interface import (
+    RefusalKind,
+    Refused,
+    Runtime,
+    StartResult,
+    Volume,
+    VolumeRequest,
+)
 from dray.node.volumes.pool.blocking import call, measure_directory, run_to_end
 from dray.node.volumes.pool.changes import lock_volumes
 from dray.node.volumes.pool.engine_paths import (
@@ -31,6 +41,7 @@ from dray.node.volumes.pool.engine_paths import (
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
 from dray.node.volumes.pool.host_paths import HostPaths
 from dray.node.volumes.pool.host_records import DIRECTORIES_DIRECTORY
+from dray.node.volumes.pool.moved_volumes import MovedVolumes
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import list_changes
 from dray.node.volumes.pool.replacement import Replacements
@@ -47,6 +58,7 @@ class PoolRuntime(DockerRuntime):
     Attributes:
         pool: The node's pool.
         host_paths: The server's directories and files that became volumes.
+        moved_volumes: The markers of volumes that have moved away. Other methods do not see them.
     """
 
     def __init__(self, socket_path: Path, pool: Pool, **options: Any) -> None:
@@ -57,6 +69,7 @@ class PoolRuntime(DockerRuntime):
         self.host_paths = HostPaths(
             self, root, pool.log, lambda: list_changes(pool), pool.measure_returnable
         )
+        self.moved_volumes = MovedVolumes(self._client, pool.log)
         self._engine_volumes = EngineVolumes(pool, self)
         self._engine_paths = EnginePaths(pool, self._mount_briefly)
         self._has_connected = asyncio.Event()
@@ -80,10 +93,12 @@ class PoolRuntime(DockerRuntime):
         return result
 
     async def keep_showing_volumes(self) -> None:
-        """Show the pooled volumes at the engine's paths whenever it starts, until cancelled."""
+        """Restore the mounts at the engine's paths whenever it starts, until cancelled."""
         while True:
             await self._has_connected.wait()
             self._has_connected.clear()
+            with log_failure(self.pool.log, "moved volumes not marked", DrayError):
+                await self.moved_volumes.renew_all()
             with log_failure(self.pool.log, "volumes not shown at Docker's paths", DrayError):
                 if await self.pool.open():
                     await self._show_all()
@@ -100,6 +115,20 @@ class PoolRuntime(DockerRuntime):
         async with super()._open_events() as stream:
             self._has_connected.set()
             yield stream
+
+    async def _inspect_volume(self, name: str) -> EngineJson | None:
+        details = await super()._inspect_volume(name)
+        return None if details is None or is_marker(details) else details
+
+    async def _create_volume(self, request: VolumeRequest) -> Volume | Refused:
+        volume = await super()._create_volume(request)  # the engine returns an existing one
+        if isinstance(volume, Refused) or LABEL_MOVED not in dict(volume.labels):
+            return volume
+        try:
+            await self.moved_volumes.remove(request.name)
+        except FailedPrecondition as error:
+            return Refused(RefusalKind.OTHER, str(error), retryable=True)
+        return await super()._create_volume(request)
 
     async def _list_pooled_paths(self, container_id: str) -> dict[str, str]:
         """Return the engine's paths of a container's pooled volumes, by name, unless it runs."""
@@ -236,11 +265,12 @@ class PoolRuntime(DockerRuntime):
         return await self._remove_with_data(name)
 
     async def return_host_paths(self) -> None:
-        """Move the data back to the server's paths at which it is mounted; the daemon has stopped.
+        """Give the server its paths and volume names back, with the data; the daemon has stopped.
 
         Raises:
             DrayError: Some cannot be moved. No data is lost, and it may be repeated.
         """
+        await self.moved_volumes.remove_all()
         for record in await self.host_paths.list_records():
             volume = await self.find_volume(record.volume)
             if not await self.host_paths.hand_back(record.volume) or record.is_file or not volume:
@@ -306,8 +336,23 @@ def get_host_paths(runtime: Runtime, root: Path, log: Logger) -> HostPaths:
 
 
 def list_host_paths(runtime: Runtime) -> tuple[HostPathReport, ...]:
-    """Return the state of the server's paths that became volumes."""
-    return runtime.host_paths.list_reports() if isinstance(runtime, PoolRuntime) else ()
+    """Return the state of the server's paths that became volumes, and of its moved volumes."""
+    if not isinstance(runtime, PoolRuntime):
+        return ()
+    return (*runtime.host_paths.list_reports(), *runtime.moved_volumes.list_reports())
+
+
+async def mark_moved_volume(runtime: Runtime, name: str, project: str, key: str) -> None:
+    """Make jobs fail that use the name of a volume which was removed after its data had left."""
+    has_generated_name = is_directory_key(key) or parse_anonymous_key(key)
+    if isinstance(runtime, PoolRuntime) and project and not has_generated_name:
+        await runtime.moved_volumes.mark(name, project, key)
+
+
+async def unmark_moved_volume(runtime: Runtime, name: str) -> None:
+    """Free the name of a moved volume."""
+    if isinstance(runtime, PoolRuntime):
+        await runtime.moved_volumes.remove(name)
 
 
 async def find_pool(runtime: Runtime, name: str, project: str = "") -> Pool | None:

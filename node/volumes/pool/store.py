@@ -43,8 +43,8 @@ from dray.node.volumes.pool.conversion import Conversions
 from dray.node.volumes.pool.engine_volumes import EngineVolumes
 from dray.node.volumes.pool.live_copies import LiveCopies
 from dray.node.volumes.pool.pool import Pool
-from dray.node.volumes.pool.replacement import Replacements
-from dray.node.volumes.pool.runtime import get_host_paths
+from dray.node.volumes.pool.replacement import ORPHAN_SUFFIX, Replacements
+from dray.node.volumes.pool.runtime import get_host_paths, mark_moved_volume
 from dray.node.volumes.pool.snapshots import (
     RELEASE_PREFIX,
     SUBVOLUME,
@@ -558,6 +558,9 @@ class ReplicaStore:
                 )
                 self._host_paths.forget_writers(volume.spec.name)
                 kept_keys.append(kept_key)
+                if command.suffix != ORPHAN_SUFFIX:  # that of a volume which a user has removed
+                    spec = volume.spec
+                    await mark_moved_volume(self._runtime, spec.name, volume.project, spec.key)
         return kept_keys
 
     @contextlib.asynccontextmanager

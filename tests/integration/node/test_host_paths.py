@@ -57,6 +57,7 @@ class Server:
         """Start another daemon."""
         self.paths = HostPaths(self.runtime, self.root / "records", get_logger("test"))
         run(self.paths.protect_disks())
+        run(self.paths.restore_seals())
         run(self.paths.sync_all())
 
     def copy(self, text: str = "new") -> None:
@@ -140,12 +141,44 @@ def test_a_retired_path_stays_so_until_the_data_returns(server):
     server.convert()
     run(server.paths.retire(NAME))
     server.restart()
-    assert (list(read(server.path)), server.is_live()) == ([RETIRED_NOTE], False)
-    assert RETIRED_NOTE in server.find_problem()
-    (server.path / RETIRED_NOTE).unlink()
+    assert (os.access(server.path, os.R_OK), server.is_live()) == (False, False)
+    note = server.path.with_name(f"data.{RETIRED_NOTE}")
+    assert f"remove {note}" in server.find_problem()
+    note.unlink()
     assert (server.find_problem(), server.is_live()) == ("", False)
+    server.restart()
+    assert os.listdir(server.path) == []
     run(server.paths.resume(NAME))
     assert (read(server.path), server.is_live()) == ({"file": "new"}, True)
+
+
+@pytest.mark.parametrize("ending", ["resume", "release", "hand_back"])
+def test_no_job_copies_a_retired_path_or_its_parent_successfully(server, ending):
+    """After a reboot, the seal returns before the engine does. It leaves nothing behind."""
+    server.convert()
+    run(server.paths.retire(NAME))
+    subprocess.run(["umount", server.path], check=True)
+    run(HostPaths(None, server.root / "records", get_logger("test")).restore_seals())
+    for directory in (server.path, server.path.parent):
+        job = subprocess.run(["tar", "-cC", directory, "."], capture_output=True, check=False)
+        assert (job.returncode, b"Permission denied" in job.stderr) == (2, True)
+    if ending == "release":
+        run(server.runtime.remove_volume(NAME))
+    run(getattr(server.paths, ending)(NAME))
+    assert os.listdir(server.path.parent) == ["data"]
+    assert os.listdir(server.path) == ["file" if ending == "resume" else RETIRED_NOTE]
+
+
+def test_a_directory_stays_readable_while_it_is_a_copy_that_users_may_recover(server):
+    """The service has started elsewhere without its data, or a move has not finished."""
+    run(server.runtime.remove_volume(NAME))
+    run(server.runtime.ensure_volume(build_in_place_request(NAME, (), str(server.path))))
+    run(server.paths.add("shop", server.volume, str(server.path)))
+    run(server.paths.retire(NAME))
+    assert read(server.path)["file"] == "old"
+    run(server.runtime.remove_volume(NAME))
+    run(server.paths.sync_all())
+    assert not os.access(server.path, os.R_OK)
 
 
 @pytest.mark.parametrize("has_open_file", [False, True])
@@ -304,6 +337,11 @@ def test_a_hard_linked_file_follows_its_volume(server):
     run(server.replace())
     assert file.samefile(server.pooled / "file")
     server.copy()  # as `dray volume cp` does, while the file is mounted
+    assert (server.find_problem(), file.samefile(server.pooled / "file")) == ("", True)
+    run(server.paths.retire(NAME))
+    with pytest.raises(PermissionError):
+        file.read_text()
+    run(server.paths.resume(NAME))
     assert (server.find_problem(), file.samefile(server.pooled / "file")) == ("", True)
     run(server.remove())
     assert (file.read_text(), file.stat().st_nlink) == ("new", 1)

@@ -145,7 +145,7 @@ async def _remove_duplicate(attempt: Attempt, node_id: NodeId) -> None:
     await term.confirm_pin(key_of(pin))  # a deposed leader must not act on its old view
     if not list_running_pins(term.view().snapshot, [key_of(pin)], attempt.operation.operation_id):
         raise FailedPrecondition("the volume was changed meanwhile")
-    request = OpenRelay(remove_storage=StorageRemoval(volumes=(pin.volume,)))
+    request = OpenRelay(remove_storage=StorageRemoval(volumes=(pin.volume,), has_moved=True))
     for result in await _query(term, node_id, request, _REMOVAL_TIMEOUT_S):
         if isinstance(result, StorageRemoved) and result.problem:
             raise FailedPrecondition(f"it stays on {name}: {result.problem}")
