@@ -8,9 +8,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dray.access.registry_logins import read_registry_credentials
+from dray.addresses import is_loopback
 from dray.client.deploy import request_pulls
 from dray.deploy.images.local_builds import declare_build
 from dray.deploy.images.transfers import TransferDisplay
+from dray.deploy.submission import read_host
 from dray.images import registry_of
 from dray.model import ContainerSpec, ServiceExtensions, ServiceSpec, TaskTemplate
 
@@ -40,7 +42,12 @@ async def pull_images(
     logins = await asyncio.to_thread(
         read_registry_credentials, registries, environment, output.warn
     )
-    options = replace(options, builds=tuple(declare_build(one, loaded) for one in loaded.builds))
+    is_direct = all(is_loopback(address.host) for address in client.channels.hosts)
+    options = replace(
+        options,
+        builds=tuple(declare_build(one, loaded) for one in loaded.builds),
+        host=await asyncio.to_thread(read_host, is_direct=is_direct),
+    )
     results = []
     with TransferDisplay(output.err, is_color=output.is_color) as display:
         async for event in request_pulls(client, loaded.project.name, services, options, logins):

@@ -15,7 +15,7 @@ from dray.images import full_name, is_sent, strip_content_tag
 from dray.model import ImagePin, ServiceSpec
 from dray.scheduler.state.core.lookup import revisions_of, services_of
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import TagPin
+from dray.views import SeenTag, TagPin
 
 EARLIER_DIGESTS_MAX: Final = 8
 NO_PIN: Final = ImagePin("")
@@ -158,9 +158,21 @@ class ImageTable:
         """Give a name a meaning for the services that are new to it."""
         known = dict.fromkeys((*self.list_known_digests(image.tag), *known_digests))
         earlier = [digest for digest in known if digest != get_digest(image)]
-        # The first one stays: it is what the tag goes on naming in a node's Docker.
+        # The first one stays: the tag may go on naming it in a node's Docker.
         del earlier[1 : 1 + max(0, len(earlier) - EARLIER_DIGESTS_MAX)]
-        self._put(replace(image, service=_ANY_SERVICE, earlier_digests=tuple(earlier)))
+        image = replace(image, service=_ANY_SERVICE, earlier_digests=tuple(earlier))
+        # These are facts about the nodes, which no revert changes.
+        self._put(replace(image, seen_tags=self.list_seen_tags(image.tag)))
+
+    def list_seen_tags(self, tag: str) -> tuple[SeenTag, ...]:
+        """Return what a tag named on the nodes when the project last looked."""
+        stored = self._pins.get((tag, _ANY_SERVICE))
+        return stored.seen_tags if stored else ()
+
+    def record_seen_tags(self, tag: str, seen: tuple[SeenTag, ...]) -> None:
+        """Store what a tag that has a meaning names on the nodes."""
+        if stored := self._pins.get((tag, _ANY_SERVICE)):
+            self._put(replace(stored, seen_tags=seen, nodes=()))
 
     def move(self, image: TagPin) -> None:
         """Give a name a meaning for all services; the deployed ones get it when they next are."""
@@ -172,7 +184,7 @@ class ImageTable:
 
     def assign(self, service: str, image: TagPin) -> None:
         """Let an image wait for the next deployment of one service."""
-        self._put(replace(image, service=service, earlier_digests=(), nodes=()))
+        self._put(replace(image, service=service, earlier_digests=(), nodes=(), seen_tags=()))
 
     def forget(self, tag: str) -> None:
         """Let the next service that is new to a name resolve it."""

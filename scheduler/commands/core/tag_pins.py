@@ -19,7 +19,7 @@ from dray.scheduler.store.core.image_records import TagPinsRecord
 from dray.scheduler.store.core.keys import project_key, tag_pins_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Operation, Put
-from dray.views import SetTagPinsResponse, TagPin
+from dray.views import SeenTag, SetTagPinsResponse, TagPin
 
 TAGS_PER_REQUEST_MAX: Final = 1_000
 REMOVED_PROJECTS_MAX: Final = 1_000  # whose tags are kept; the longest unchanged one goes first
@@ -90,9 +90,16 @@ def _is_return(snapshot: Snapshot, tags: ImageTable, record: ServiceRecord) -> b
 
 
 def set_tag_pins(
-    snapshot: Snapshot, project: str, digests: Mapping[str, str], call: WriteContext
+    snapshot: Snapshot,
+    project: str,
+    digests: Mapping[str, str],
+    call: WriteContext,
+    seen_tags: Mapping[str, tuple[SeenTag, ...]] | None = None,
 ) -> Draft:
     """Draft the write of a pull. An empty digest forgets what its tag means.
+
+    Args:
+        seen_tags: What the tags name on the nodes after the pull, if it has looked.
 
     Raises:
         InvalidRequest: A reference or a digest is malformed, or there are too many.
@@ -113,6 +120,8 @@ def set_tag_pins(
             tags.move(TagPin(full_name(reference), pin, chosen_unix_s=call.now_unix_s))
         else:
             tags.forget(full_name(reference))
+    for tag, seen in (seen_tags or {}).items():
+        tags.record_seen_tags(tag, seen)
     writes = _build_writes(snapshot, project, tags)
     return Draft(
         (Compare(key, CompareField.MOD_REVISION, revision), *writes.compares),

@@ -262,6 +262,7 @@ def build_fetch_relay(
     if tenant is None:
         return OpenRelay(fetch_image=image)
     _check_names(project, image.reference)
+    image = replace(image, moves_tag=False)  # no allowance lets a tenant write the shared names
     deployed = (
         record.spec.pinned_image
         for record in services_of(snapshot, project).values()

@@ -9,14 +9,15 @@ import hashlib
 import json
 from dataclasses import dataclass, field, replace
 
-from dray.deploy.images import building, local_builds
+from dray.deploy import deployment
+from dray.deploy.images import building, local_builds, pulling
 from dray.deploy.images.docker_client import LocalImage
 from dray.errors import FailedPrecondition, NotFound, Unavailable
 from dray.images import full_name, repository_of
 from dray.model import Platform, ServiceKey
 from dray.scheduler.store.core.keys import project_key
 from dray.scheduler.store.interface import Delete
-from dray.views import ImageInfo
+from dray.views import ClientHost, ImageInfo
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import FakeRelay, cluster, running, with_nodes
 from tests.support.builders import a_slot, a_task, node_id
@@ -71,7 +72,7 @@ class World:
         self.made, self.client, self.file = made, client, directory / "compose.yaml"
         self.nodes = {number: Engine() for number in range(1, node_count + 1)}
         self.laptop, self.checkout, self.has_docker = Engine(), "one", True
-        self.laptop_platform, self.has_emulator = AMD, True
+        self.laptop_platform, self.has_emulator, self.host = AMD, True, ClientHost()
         self.registry, self.published = {}, {}  # the word by tag, and by digest
         self.registry_lookups, self.fetched, self.built, self.fetch_scripts = [], [], [], {}
         self.err, self._has_containerd, self._serial = "", has_containerd, 0
@@ -99,6 +100,13 @@ class World:
         image = engine.find(name)
         image.created_unix_s = 1.0
         image.tagged_unix_s = image.tagged_unix_s if self._has_containerd else None
+
+    def tag(self, engine, image, name):
+        """Run `docker tag`; containerd's store ignores one that changes nothing."""
+        if not (self._has_containerd and engine.find(name) is image):
+            image.tagged_unix_s = self.tick()
+        engine.add(name, image)
+        self.tick()
 
     def publish(self, name, word):
         """Move a tag in the registry, and return the digest."""
@@ -173,6 +181,10 @@ class World:
             if not self._resolve(image).digests:
                 return [NotFound("manifest unknown", context={"image": image.reference})]
             self.pull(self.nodes[number], image.reference)
+        if image.moves_tag:
+            engine = self.nodes[number]
+            engine.add(image.reference.partition("@")[0], pulled := engine.find(image.reference))
+            pulled.tagged_unix_s = self.made.clock.unix_s()
         return []
 
     async def start(self, images, service="web"):
@@ -202,8 +214,21 @@ class World:
 
     # --- the user's computer ---
 
+    def work_on(self, number):
+        """Run the next commands on a node, with its Docker; None: on a laptop without images."""
+        self.laptop = self.nodes.get(number) or Engine()
+        self.host = ClientHost(f"boot {number}", is_direct=True)
+        nodes = dict(self.made.observed.nodes)
+        for other in self.nodes:
+            node = nodes[node_id(other)]
+            nodes[node_id(other)] = replace(node, info=replace(node.info, boot_id=f"boot {other}"))
+        self.made.observed = replace(self.made.observed, nodes=nodes)
+        self.made.lead()
+
     def replace_docker(self, monkeypatch):
         """Let the command line use `laptop`."""
+        for module in (deployment, pulling):
+            monkeypatch.setattr(module, "read_host", lambda **_: self.host)
         monkeypatch.setattr(building, "build_image", self._run_build)
         monkeypatch.setattr(building, "fetch_engine_platform", lambda: self.laptop_platform)
         monkeypatch.setattr(building, "tag_image", lambda *_: None)

@@ -2,15 +2,15 @@
 
 A service keeps the image that the project has for its name. That changes only by a build or a pull
 which is newer than the release that chose it: on the client's computer if the files build the
-image, and otherwise in its registry or on a node. Only a digest that the registry confirms for the
-project is pinned, because a pin also entitles the project to copy the image between nodes. Any
-other image is identified by its content, and its nodes keep it under a name that is made from that.
+image, and otherwise in its registry or on a node. A command on a node also takes whatever image a
+user has given the tag there. Only a digest that the registry confirms for the project is pinned,
+because a pin also entitles the project to copy the image between nodes. Any other image is
+identified by its content, and its nodes keep it under a name that is made from that.
 """
 
 from __future__ import annotations
 
 import contextlib
-import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -59,6 +59,12 @@ from dray.scheduler.commands.core.image_table import (
     read_image,
 )
 from dray.scheduler.features.images.core.findings import Findings, LookupNeededError
+from dray.scheduler.features.images.core.node_tags import (
+    NodeTags,
+    get_age_s,
+    get_content,
+    is_only_on_nodes,
+)
 from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.store.core.releases import list_releases
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -83,6 +89,7 @@ class ChoiceContext:
         tenant: The caller, if that is a tenant.
         commit: The id of the git commit that is deployed; empty: unknown.
         recreated: Services that give up the image that an import has found.
+        own_node: The node on which the command runs; empty: none, or the caller is a tenant.
     """
 
     snapshot: Snapshot
@@ -96,6 +103,7 @@ class ChoiceContext:
     commit: str = ""
     recreated: Collection[str] = ()
     is_dry_run: bool = False
+    own_node: str = ""
 
 
 @dataclass(slots=True)
@@ -110,6 +118,7 @@ class ImageChoice:
         to_build: The images that the client has to build first, as the files name them.
         to_send: Likewise, those that it has to upload or push.
         unfetched: The services whose images must not be expected from a registry.
+        pulled: The tags that a flag or a `pull_policy` has pulled, which nodes are to move.
     """
 
     services: dict[str, ServiceSpec] = field(default_factory=dict)
@@ -119,6 +128,7 @@ class ImageChoice:
     to_build: list[str] = field(default_factory=list)
     to_send: list[str] = field(default_factory=list)
     unfetched: set[str] = field(default_factory=set)
+    pulled: set[str] = field(default_factory=set)
     notices: list[Notice] = field(default_factory=list)
 
 
@@ -152,12 +162,6 @@ def choose_images(context: ChoiceContext, findings: Findings) -> ImageChoice:
     findings.raise_if_asked()
     shared.choice.pins = shared.table.pins
     return shared.choice
-
-
-def is_only_on_nodes(reference: str, images: Iterable[ImageInfo]) -> bool:
-    """Return whether nodes have built or loaded an image, so that no registry is expected."""
-    present = [image for image in images if image.image_id]
-    return bool(present) and not any(_may_be_pulled(reference, image) for image in present)
 
 
 def list_running_ids(tasks: Iterable[Task], service: ServiceSpec) -> set[tuple[str, str]]:
@@ -206,7 +210,8 @@ class _Shared:
                 digests.update((image.pin.digest, *image.earlier_digests))
                 by_users.update([image.pin.digest] if image.is_from_node else ())
         for record in (*snapshot.services.values(), *snapshot.revisions.values()):
-            digests.update([record.spec.image_pin.digest] if record.spec.image_pin else ())
+            if record.spec.image_pin and record.project != self.context.project:
+                digests.add(record.spec.image_pin.digest)
         return digests - by_users
 
     def list_local_names(self, service: ServiceSpec) -> tuple[str, ...]:
@@ -284,6 +289,10 @@ class _NameChoice:
         self._prefers_nodes = policies <= {PullPolicy.MISSING, PullPolicy.NEVER}
         # A tenant sees the nodes' own tags only with an allowance.
         self._sees_nodes = shared.list_local_names(services[0])[0] == self._reference
+        self._own_node = self._context.own_node if self._sees_nodes else ""
+        self._node_tags = NodeTags(
+            self._table, self._findings, self._reference, self._own_node, self._now_unix_s
+        )
         self._images: dict[str, TagPin] = {}  # by service
         self._unidentified: set[str] = set()  # services that are deployed with the plain tag
         self._adopting: set[str] = set()  # those of them that have their image already
@@ -307,6 +316,7 @@ class _NameChoice:
             self._shared.choice.services[service.name] = deployed
             self._keep_content(deployed, deployed.image_content)
         self._record_meaning()
+        self._note_unused_tag()
 
     def _find_new_image(self) -> TagPin | None:
         """Return the image of a build or a pull that the services are to get."""
@@ -319,6 +329,8 @@ class _NameChoice:
                 return self._adopt_running_images()
         new = self._pull() if self._is_pull_due() else None
         new = new or self._adopt_running_images()
+        if new is None and build is None and (image := self._find_users_image()):
+            return self._take_own_image(image)
         is_known |= self._table.find_meaning(self._tag) in self._images.values()
         return new or (self._find_newer_on_nodes() if is_known and build is None else None)
 
@@ -415,7 +427,8 @@ class _NameChoice:
     def _choose_build(self, build: LocalBuild) -> TagPin | None:
         """Return the client's image if it is to be deployed; else ask for any needed build."""
         local, meaning = self._read_local_image(), self._table.find_meaning(self._tag)
-        if build.is_wanted:
+        is_removed = build.may_build and local is None and self._node_tags.is_removed_by_user()
+        if build.is_wanted or is_removed:
             self._request_build(build)
             return None
         is_first = meaning is None and not self._unidentified
@@ -428,7 +441,9 @@ class _NameChoice:
             return None
         is_lost = is_same_image(local, meaning) and not self._images
         is_in_use = all(is_same_image(local, self._images.get(s.name)) for s in self._services)
-        is_newer = self._is_newer(build.age_s) and not is_in_use
+        tagged = self._find_users_image()  # the client's Docker may be another one than its node's
+        is_tagged = tagged is not None and get_content(tagged) == build.content
+        is_newer = (is_tagged or self._is_newer(build.age_s)) and not is_in_use
         if local and (build.is_built or is_first or is_lost or is_newer):
             if self._needs_other_platform(build, local, f"the local {build.image}"):
                 return None
@@ -548,7 +563,10 @@ class _NameChoice:
 
     def _is_pull_due(self) -> bool:
         """Return whether a flag or a service's `pull_policy` asks what the tag names now."""
-        if pull := self._context.request.pull:
+        pull = self._context.request.pull
+        if pull != "never" and self._may_pull and self._node_tags.is_removed_by_user():
+            return True
+        if pull:
             return pull == "always" and self._may_pull
         for service in self._services:
             options = service.task.container.image
@@ -563,6 +581,7 @@ class _NameChoice:
     def _pull(self) -> TagPin | None:
         """Return the image that the tag names in its registry."""
         if digest := self._findings.resolve(self._reference):
+            self._shared.choice.pulled.update([self._tag] if self._sees_nodes else ())
             return TagPin(self._tag, ImagePin(digest, self._now_unix_s))
         is_pinned = any(image.pin.digest for image in self._images.values())
         tags = () if is_pinned else [image for _, image in self._find_tags()]
@@ -580,6 +599,8 @@ class _NameChoice:
         """Return the image of a name that is new to the project."""
         if self._is_build_pending:
             return None
+        if (own := self._node_tags.find_own()) and own.image_id:
+            return (None if self._prefers_nodes else self._pull()) or self._take_own_image(own)
         tags, reference = self._find_tags(), self._reference
         is_everywhere = bool(tags) and len(tags) == len(self._findings.find_images([reference]))
         if self._may_pull and not (is_everywhere and self._prefers_nodes and self._is_built(tags)):
@@ -606,29 +627,67 @@ class _NameChoice:
             self._reference, images[0][1].digests
         )
 
+    # --- the node on which the command runs ---
+
+    def _find_users_image(self) -> ImageInfo | None:
+        """Return the image that a user has put under the name there since the project's choice."""
+        own = self._node_tags.find_own()
+        if own is None or not own.image_id or self._table.find_meaning(self._tag) is None:
+            return None
+        takeover = self._context.snapshot.takeovers.get(self._context.project)
+        is_set = self._node_tags.is_set_by_user(own, takeover, is_foreign=self._is_foreign(own))
+        return own if is_set else None
+
+    def _is_own_image(self, image: TagPin, own: ImageInfo) -> bool:
+        """Return whether one of the project's images is the one that the tag names there."""
+        if get_digest(image) in own.digests or image.content == get_content(own):
+            return True
+        copies = self._find_copies(image, [self._own_node])
+        return any(get_content(copy) == get_content(own) for _, copy in copies)
+
+    def _take_own_image(self, own: ImageInfo) -> TagPin:
+        """Return the identity of the image that the tag names there."""
+        meaning = self._table.find_meaning(self._tag)
+        if meaning is not None and not self._renamed and self._is_own_image(meaning, own):
+            return meaning
+        digests = own.digests if self._may_pull else ()
+        if digest := self._findings.confirm_digest(self._reference, digests):
+            return TagPin(self._tag, ImagePin(digest, self._now_unix_s), is_from_node=True)
+        copies = self._find_copies(meaning) if meaning else ()  # for the other platforms
+        return self._identify([(self._own_node, own), *copies, *self._find_tags()])
+
+    def _note_unused_tag(self) -> None:
+        """Warn a user on a node whose tag names another image than the project's."""
+        meaning = self._table.find_meaning(self._tag)
+        if self._build or meaning is None or meaning.chosen_unix_s == self._now_unix_s:
+            return
+        own = None if self._tag in self._shared.choice.pulled else self._node_tags.find_own()
+        if own and own.image_id and not self._is_own_image(meaning, own):
+            self._note_other_image(meaning, self._own_node, own)
+
     # --- nodes ---
 
     def _find_tags(self, nodes: Iterable[str] | None = None) -> FoundImages:
         """Return the images that nodes have under the name, the newest first."""
         found = self._findings.find_images([self._reference], nodes) if self._sees_nodes else {}
         present = [(node, image) for node, image in found.items() if image.image_id]
-        return sorted(present, key=lambda item: _get_age_s(item[1]))
+        return sorted(present, key=lambda item: get_age_s(item[1]))
 
     def _agree(self, images: FoundImages) -> bool:
         """Return whether the nodes of each platform have one image."""
-        pairs = {(self._findings.platforms[node], _get_content(image)) for node, image in images}
+        pairs = {(self._findings.platforms[node], get_content(image)) for node, image in images}
         return len(pairs) == len(dict(pairs))
 
     def _identify(self, images: FoundImages) -> TagPin:
         """Return the identity of the first image of each platform, and remember who has them."""
         platforms, chosen = self._findings.platforms, dict[str, str]()
         for node, image in images:
-            chosen.setdefault(platforms[node], _get_content(image))
+            chosen.setdefault(platforms[node], get_content(image))
         content, *others = contents = sorted(set(chosen.values()))
         if others:  # one name covers them all, as the index of a registry does
             content = f"sha256:{sha256(' '.join(contents).encode()).hexdigest()}"
         self._holders.setdefault(content, {}).update(
-            item for item in images if _get_content(item[1]) == chosen[platforms[item[0]]]
+            item for item in images if get_content(item[1]) == chosen[platforms[item[0]]]
         )
         return TagPin(self._tag, NO_PIN, content=content)
 
@@ -651,10 +710,10 @@ class _NameChoice:
         others = {
             node: tagged
             for node, tagged in self._find_tags()
-            if known.isdisjoint(tagged.digests) and _get_content(tagged) != image.content
+            if known.isdisjoint(tagged.digests) and get_content(tagged) != image.content
         }
-        copies = {node: _get_content(copy) for node, copy in self._find_copies(image, others)}
-        return {node: one for node, one in others.items() if _get_content(one) != copies.get(node)}
+        copies = {node: get_content(copy) for node, copy in self._find_copies(image, others)}
+        return {node: one for node, one in others.items() if get_content(one) != copies.get(node)}
 
     def _find_newer_on_nodes(self) -> TagPin | None:
         """Return the image of a `docker build`, `load` or `pull` on a node since the choice."""
@@ -664,7 +723,11 @@ class _NameChoice:
         others: dict[str, ImageInfo] = {}
         for image in dict.fromkeys(self._images.values()):
             others |= self._list_other_tags(image)
-        moved = self._list_other_tags(meaning).keys() & meaning.nodes
+        moved = {
+            node
+            for node, image in self._list_other_tags(meaning).items()
+            if self._node_tags.has_moved_since_choice(node, image) and not self._is_foreign(image)
+        }
         newer = [
             (node, image)
             for node, image in self._find_tags()
@@ -676,29 +739,35 @@ class _NameChoice:
         if newer and not (meaning.pin.digest and set(digests) - {newer[0][1].image_id}):
             return self._identify([*newer, *self._find_copies(meaning), *self._find_tags()])
         if others and (newer or len(others) == len(self._find_tags())):
-            node, other = newer[0] if newer else next(iter(others.items()))
-            fact = f"{self._reference} on {node} is another image than the project's"
-            advice = "it is older than the release that chose that one"
-            if meaning.pin.digest:
-                advice = "`dray pull` gets the registry's newest one for the next deployment"
-            text = f"{fact}, and is not used; {advice}"
-            self._shared.note(NoticeKind.NODE_IMAGE, f"{self._tag} {other.image_id}", text)
+            self._note_other_image(meaning, *(newer[0] if newer else next(iter(others.items()))))
         return None
+
+    def _note_other_image(self, meaning: TagPin, node: str, other: ImageInfo) -> None:
+        fact = f"{self._reference} on {node} is another image than the project's"
+        advice = "it is older than the release that chose that one"
+        if meaning.pin.digest:
+            advice = "`dray pull` gets the registry's newest one for the next deployment"
+        text = f"{fact}, and is not used; {advice}"
+        self._shared.note(NoticeKind.NODE_IMAGE, f"{self._tag} {other.image_id}", text)
+
+    def _is_foreign(self, image: ImageInfo) -> bool:
+        """Return whether dray has pulled an image for another project."""
+        return bool(image.digests) and not self._shared.foreign_digests.isdisjoint(image.digests)
 
     def _is_new_on_node(self, meaning: TagPin, image: ImageInfo) -> bool:
         """Return whether a user has given a node an image since the project's was chosen."""
         if meaning.pin.digest and not meaning.chosen_unix_s:
             return False  # an earlier release has pinned it, and may have ignored this image
-        if image.digests and not self._shared.foreign_digests.isdisjoint(image.digests):
+        if self._is_foreign(image):
             return False
-        if self._is_newer(_get_age_s(image)):
+        if self._is_newer(get_age_s(image)):
             return True
         # The classic store records no time for a pull. The project would know an earlier one.
         is_undated = image.tag_age_s is None and bool(image.digests) and self._may_pull
         return is_undated and self._findings.resolve(self._reference) in image.digests
 
     def _record_meaning(self) -> None:
-        """Store the time of the choice, and the nodes on which a change of the tag will be news."""
+        """Store the time of the choice, and what the tag names on the nodes."""
         meaning = self._table.find_meaning(self._tag) or next(iter(self._images.values()), None)
         if meaning is None:
             return
@@ -706,21 +775,16 @@ class _NameChoice:
             is_dated = bool(meaning.reference or self._build)
             chosen_unix_s = self._table.find_choice_unix_s(self._tag) if is_dated else 0.0
             meaning = replace(meaning, chosen_unix_s=chosen_unix_s or self._now_unix_s)
-        if self._build is not None or not self._sees_nodes:
+        if not self._sees_nodes:
             self._table.define(meaning)
             return
-        tags, holders = dict(self._find_tags()), self._holders.get(meaning.content)
-        if meaning.pin.digest:  # what the nodes have now is older than this deployment
-            self._table.define(meaning, (digest for one in tags.values() for digest in one.digests))
-            known = set(self._table.list_known_digests(self._tag))
-            nodes = {node for node, image in tags.items() if not known.isdisjoint(image.digests)}
-        elif holders is not None:
-            nodes = {n for n in holders.keys() & tags if tags[n].image_id == holders[n].image_id}
-        else:
-            nodes = tags.keys() - self._list_other_tags(meaning).keys()
-        silent = set(meaning.nodes) - self._findings.find_images([self._reference]).keys()
-        nodes |= silent & self._findings.platforms.keys()
-        self._table.define(replace(meaning, nodes=tuple(sorted(nodes))))
+        if self._build is not None:  # a node's tag replaces a build only in a command on that node
+            found, digests = self._node_tags.find_tracked(), []
+        else:  # what the nodes have now is older than this deployment
+            found = self._findings.find_images([self._reference])
+            digests = [digest for image in found.values() for digest in image.digests]
+        self._table.define(meaning, digests if meaning.pin.digest else ())
+        self._node_tags.record(found)
 
     # --- services that were deployed without an identity ---
 
@@ -743,11 +807,11 @@ class _NameChoice:
             in_use = running or self._find_tags()
             tags = dict(self._find_tags({node for node, _ in running}))
             moved = [
-                n for n, image in running if _get_content(tags.get(n, image)) != _get_content(image)
+                n for n, image in running if get_content(tags.get(n, image)) != get_content(image)
             ]
             # An older scheduler drops a revision's content, but the table may still have it.
             content = meaning.content if meaning and not meaning.reference else ""
-            if content and all(_get_content(image) == content for _, image in running):
+            if content and all(get_content(image) == content for _, image in running):
                 image: TagPin | None = meaning
             elif digest := self._confirm_shared_digest(in_use):
                 image = TagPin(self._tag, ImagePin(digest, self._now_unix_s))
@@ -759,7 +823,7 @@ class _NameChoice:
             if image is not None:
                 self._images[service.name] = image
                 self._adopting.add(service.name)
-        rebuilt.sort(key=lambda item: _get_age_s(item[1]))
+        rebuilt.sort(key=lambda item: get_age_s(item[1]))
         return self._identify([*rebuilt, *self._find_tags()]) if rebuilt else None
 
     def _confirm_shared_digest(self, images: FoundImages) -> str:
@@ -892,22 +956,6 @@ def _with_image(service: ServiceSpec, image: TagPin) -> ServiceSpec:
         options = replace(options, pull_policy=PullPolicy.MISSING)
     task = replace(service.task, container=replace(service.task.container, image=options))
     return replace(service, task=task, image_pin=None, image_content="")
-
-
-def _get_content(image: ImageInfo) -> str:
-    """Return what identifies an image on a node; the id, if an older node reports no content."""
-    return image.content_digest or image.image_id
-
-
-def _get_age_s(image: ImageInfo) -> float:
-    """Return the time since a node got an image at the latest."""
-    return next((age_s for age_s in (image.tag_age_s, image.age_s) if age_s is not None), math.inf)
-
-
-def _may_be_pulled(reference: str, image: ImageInfo) -> bool:
-    """Return whether an image may be a registry's; containerd's store gives all a digest."""
-    has_other_digest = bool(set(image.digests) - {image.image_id})
-    return has_other_digest or (bool(image.digests) and names_registry(reference))
 
 
 def _refuse(service: ServiceSpec, reason: str, hint: str) -> FailedPrecondition:

@@ -24,8 +24,9 @@ from dray.scheduler.commands.core.image_table import (
     get_reference,
     get_tag,
 )
-from dray.scheduler.features.images.core.choice import is_only_on_nodes, list_running_ids
+from dray.scheduler.features.images.core.choice import list_running_ids
 from dray.scheduler.features.images.core.findings import Findings, LookupNeededError
+from dray.scheduler.features.images.core.node_tags import is_only_on_nodes
 from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageFetch, Node, PullOptions, PullResult, PullStatus, Task
@@ -45,6 +46,11 @@ class PendingPull:
     def display_name(self) -> str:
         """The image for users: without its digest."""
         return self.image.reference.partition("@")[0]
+
+    @property
+    def digest(self) -> str:
+        """The image's digest; empty: each node resolves the tag."""
+        return self.image.reference.partition("@")[2]
 
 
 def needs_pull(before: ServiceSpec | None, after: ServiceSpec) -> bool:
@@ -88,9 +94,15 @@ class TagComparison:
     """Compares what the services of a project have with what their tags name now."""
 
     def __init__(
-        self, snapshot: Snapshot, project: str, options: PullOptions, tasks: Sequence[Task]
+        self,
+        snapshot: Snapshot,
+        project: str,
+        options: PullOptions,
+        tasks: Sequence[Task],
+        own_node: str,
     ) -> None:
-        """Take the project's tasks with those that have ended."""
+        """Take the project's tasks with those that have ended, and the command's node, if any."""
+        self._own_node = own_node
         self._snapshot, self._options, self._tasks = snapshot, options, tasks
         self._table = ImageTable(snapshot, project)
         self._builds = {full_name(build.image): build for build in options.builds}
@@ -129,6 +141,16 @@ class TagComparison:
                 digests[get_tag(service)] = result.newest_digest
         return {tag: digest for tag, digest in digests.items() if tag not in failed}
 
+    def list_retagged(
+        self, services: Sequence[ServiceSpec], results: Iterable[PullResult]
+    ) -> set[str]:
+        """Return the services whose tags also move on the nodes, where a tenant has none."""
+        tags, deployed = self.list_moves(services, results), self._table.deployed
+        confined = {name for name, record in deployed.items() if record.has_project_image}
+        return {
+            one.name for one in services if follows_tag(one) and get_tag(one) in tags
+        } - confined
+
     def _find_next_digest(self, service: ServiceSpec) -> str:
         image = self._table.find_next_image(service) if follows_tag(service) else None
         return get_digest(image) if image else ""
@@ -141,6 +163,10 @@ class TagComparison:
         if build is not None and (self._options.ignore_buildable or not build.may_pull):
             return replace(skipped, reason="it is built")
         waiting = self._find_next_digest(service)
+        if self._options.only_missing and not waiting:
+            own = findings.find_images([reference], [self._own_node]).get(self._own_node)
+            if own is not None and own.image_id:
+                return replace(skipped, reason=f"{self._own_node} has it")
         if newest := (self._options.only_missing and waiting) or findings.resolve(reference):
             return self._compare(service, newest, findings)
         problem = findings.describe_registry_error(reference)

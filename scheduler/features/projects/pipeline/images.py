@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -11,21 +11,22 @@ from typing import Any, Final
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.cluster.platforms import find_targets
-from dray.deploy.local_files import build_cluster_facts
 from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied
-from dray.images import is_reference
+from dray.images import full_name, is_reference
 from dray.model import NodeCondition, ProjectSpec
 from dray.scheduler.access.core.permissions import may_see
 from dray.scheduler.access.core.policy.enforcement import find_tenant
 from dray.scheduler.commands.core.draft import WriteContext
-from dray.scheduler.commands.core.image_table import get_reference
+from dray.scheduler.commands.core.image_table import ImageTable, follows_tag, get_reference, get_tag
 from dray.scheduler.features.images.core.choice import ChoiceContext, ImageChoice, choose_images
-from dray.scheduler.features.images.core.findings import QUERIED_NODES_MAX
+from dray.scheduler.features.images.core.findings import Findings
+from dray.scheduler.features.images.core.node_tags import add_seen_tags
 from dray.scheduler.features.images.core.pulls import PendingPull, needs_pull, plan_pulls
 from dray.scheduler.features.images.lookups import Fetching, NodeImages, start_findings
 from dray.scheduler.features.projects.pipeline.calls import SchedulerCalls
 from dray.scheduler.features.projects.pipeline.core.notice_log import NoticeLog
 from dray.scheduler.features.projects.pipeline.core.scope import Scope
+from dray.scheduler.features.projects.pipeline.node_tags import TagMover, find_own_node
 from dray.scheduler.state.core.lookup import find_project, services_of
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.utils.concurrency import gather_or_cancel
@@ -63,6 +64,8 @@ class ImageStep:
         self._images = open_node_images(calls, self._name, request.registry_credentials)
         self._stored = {name: old.spec for name, old in services_of(snapshot, self._name).items()}
         self._nodes: Sequence[Node] = ()
+        self._tenant, self._own_node = find_tenant(snapshot, self._user), ""
+        self._findings = Findings({}, has_all_nodes=False)
         self._is_hasty = False
         self._choice: ImageChoice | None = None
 
@@ -106,6 +109,7 @@ class ImageStep:
                 tasks = await self._fetch_tasks(with_history=True)
         except DrayError:  # the images that the project has need no leader
             self._nodes = ()
+        self._own_node = "" if self._tenant else find_own_node(self._nodes, wanted.host)
         waited_s = now_unix_s - (sent_unix_s or now_unix_s)
         builds = [
             b if b.age_s is None else replace(b, age_s=b.age_s + waited_s) for b in wanted.builds
@@ -123,12 +127,13 @@ class ImageStep:
             now_unix_s,
             tasks,
             targets,
-            find_tenant(self._snapshot, self._user),
+            self._tenant,
             source.commit.id if source and source.commit else "",
             scope.recreated,
             self._is_dry_run,
+            self._own_node,
         )
-        findings = start_findings(self._nodes, self._list_preferred_nodes())
+        self._findings = findings = start_findings(self._nodes, self._list_preferred_nodes())
         is_large = max(len(project.services), len(builds)) > INLINE_SERVICES_MAX
         rule = partial(choose_images, context, findings)
         choice = await self._images.decide(rule, findings, is_large=is_large)
@@ -158,12 +163,13 @@ class ImageStep:
             FailedPrecondition: No node could get an image.
         """
         assert self._choice is not None
+        choice = self._choice
         services = [
             spec
-            for name, spec in self._choice.services.items()
-            if name not in self._choice.unfetched and needs_pull(self._stored.get(name), spec)
+            for name, spec in choice.services.items()
+            if name not in choice.unfetched and needs_pull(self._stored.get(name), spec)
         ]
-        if not services:
+        if not (services or choice.pulled):
             return
         tasks = await self._fetch_tasks(with_history=False) if self._stored else ()
         fetching = Fetching(self._images, show, self._notices.warn)
@@ -180,10 +186,44 @@ class ImageStep:
         try:
             async with asyncio.timeout(timeout_s):
                 await gather_or_cancel(map(fetch, plan_pulls(services, self._nodes, tasks)))
+                if self._tenant is None:
+                    await self._move_tags(fetching, {spec.name for spec in services}, tasks)
         except TimeoutError:
             self._notices.warn(
                 f"new images are still being pulled after {timeout_s:g} s; continuing"
             )
+
+    async def _move_tags(
+        self, fetching: Fetching, fetched: Container[str], tasks: Sequence[Task]
+    ) -> None:
+        """Move the nodes' tags that the command has pulled, and record those that a fetch has set.
+
+        That precedes the write, so that the project never records a move which has not happened.
+        """
+        assert self._choice is not None
+        choice, own_node = self._choice, self._own_node
+        mover = TagMover(self._images, fetching, self._snapshot, self._findings, own_node)
+        table = ImageTable(self._snapshot, self._name, choice.pins)
+        services = [
+            spec
+            for spec in choice.services.values()
+            if spec.image_pin and follows_tag(spec)
+            if get_tag(spec) in choice.pulled or (own_node and spec.name in fetched)
+        ]
+
+        async def move(pull: PendingPull) -> None:
+            if (tag := full_name(pull.display_name)) in choice.pulled:
+                moved, error = await mover.move(pull)
+                if error is not None:  # the nodes of its tasks have the image
+                    self._notices.warn(error.message)
+            else:
+                moved = await mover.find_moved(pull, [own_node])
+            now_unix_s = self._calls.app.environment.clock.unix_s()
+            seen = add_seen_tags(table.list_seen_tags(tag), moved, now_unix_s, own_node)
+            table.record_seen_tags(tag, seen)
+            choice.pins = table.pins
+
+        await gather_or_cancel(map(move, plan_pulls(services, self._nodes, tasks)))
 
     async def _fetch_tasks(self, *, with_history: bool) -> Sequence[Task]:
         try:
@@ -201,13 +241,8 @@ class ImageStep:
         find_project(self._snapshot, source)
 
     def _list_preferred_nodes(self) -> list[str]:
-        """Return the client's own node and those with the project's tasks, if not all are asked."""
-        snapshot, host, names = self._snapshot, self._submission.images.host, list[str]()
-        if len(self._nodes) > QUERIED_NODES_MAX and host is not None:
-            facts = build_cluster_facts(
-                self._nodes, None, host.boot_id, host.addresses, is_direct=host.is_direct
-            )
-            names += facts.local_node_identifiers[:1]
+        """Return the client's own node and those with the project's tasks."""
+        snapshot, names = self._snapshot, [self._own_node]
         projects = (self._name, self._submission.images.images_from)
         for node_id, assignment in snapshot.assignments.items():
             if node_id in snapshot.nodes and any(

@@ -1,40 +1,41 @@
 """Handles `PullImages`: resolves tags anew, and gets their images onto the nodes.
 
 No service changes. The project's table says what each tag means from then on, and the next
-deployment uses that. A tag keeps its meaning if its image cannot be pulled.
+deployment uses that. The nodes' own tags move too, above all on the node where the command runs.
+A tag keeps its meaning if its image cannot be pulled.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto, to_proto
-from dray.errors import InvalidRequest
+from dray.errors import DrayError, InvalidRequest
+from dray.images import full_name
 from dray.model import ImagePin, ServiceSpec
 from dray.names import check_project_name, id_bytes
 from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.access.core.policy.enforcement import find_tenant
 from dray.scheduler.application.feature import Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
-from dray.scheduler.commands.core.tag_pins import TAGS_PER_REQUEST_MAX
-from dray.scheduler.features.images.core.pulls import TagComparison, plan_pulls
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.image_table import ImageTable
+from dray.scheduler.commands.core.tag_pins import TAGS_PER_REQUEST_MAX, set_tag_pins
+from dray.scheduler.features.images.core.node_tags import add_seen_tags
+from dray.scheduler.features.images.core.pulls import PendingPull, TagComparison, plan_pulls
 from dray.scheduler.features.images.lookups import Fetching, start_findings
 from dray.scheduler.features.projects.pipeline.calls import SchedulerCalls
 from dray.scheduler.features.projects.pipeline.images import INLINE_SERVICES_MAX, open_node_images
+from dray.scheduler.features.projects.pipeline.node_tags import TagMover, find_own_node
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.utils.concurrency import gather_or_cancel
 from dray.utils.timeouts import cancel_and_wait
-from dray.views import (
-    PullImagesResponse,
-    PullOptions,
-    PullResult,
-    PullStatus,
-    SetTagPinsResponse,
-)
+from dray.views import ImageInfo, PullImagesResponse, PullOptions, PullResult, PullStatus
 
 _SERVICES_MAX = 10 * TAGS_PER_REQUEST_MAX
 
@@ -73,9 +74,10 @@ class PullHandlers(Handlers):
         images = open_node_images(calls, project, request.registry_credentials)
         nodes = (await calls.list_nodes()).nodes
         tasks = (await calls.list_tasks(project)).tasks if project in snapshot.projects else ()
-        findings = start_findings(nodes, (task.node_name for task in tasks))
-        comparison = TagComparison(snapshot, project, options, tasks)
         sees_nodes = find_tenant(snapshot, parse_user_name(request.header.caller)) is None
+        own_node = find_own_node(nodes, options.host) if sees_nodes else ""
+        findings = start_findings(nodes, (own_node, *(task.node_name for task in tasks)))
+        comparison = TagComparison(snapshot, project, options, tasks, own_node)
         results = await images.decide(
             lambda: comparison.compare(services, findings, sees_nodes=sees_nodes),
             findings,
@@ -94,7 +96,22 @@ class PullHandlers(Handlers):
             lambda progress: send(PullImagesResponse(progress=progress)),
             lambda text: send(PullImagesResponse(warning=text)),
         )
-        errors = zip(pulls, await gather_or_cancel(map(fetching.fetch, pulls)), strict=True)
+        mover = TagMover(images, fetching, snapshot, findings, own_node)
+        retagged = comparison.list_retagged(services, results) if sees_nodes else set()
+        found: dict[str, dict[str, ImageInfo]] = {}  # by tag and node
+
+        async def fetch(pull: PendingPull) -> DrayError | None:
+            tag = full_name(pull.display_name)
+            if retagged.isdisjoint(pull.services):
+                return await fetching.fetch(pull)
+            earlier = await mover.look_up_earlier(pull)
+            if error := await fetching.fetch(pull):
+                return error
+            moved, error = await mover.move(pull)
+            found[tag] = earlier | found.get(tag, {}) | moved
+            return error
+
+        errors = zip(pulls, await gather_or_cancel(map(fetch, pulls)), strict=True)
         reasons = {name: error.message for pull, error in errors if error for name in pull.services}
         results = [
             replace(one, status=PullStatus.FAILED, reason=reasons[one.service])
@@ -103,9 +120,27 @@ class PullHandlers(Handlers):
             for one in results
         ]
         if moves := comparison.list_moves(services, results):
-            write = cluster_pb2.SetTagPinsRequest(project=project)
-            write.write.request_id = id_bytes(self._environment.ids.new())
-            for tag, digest in sorted(moves.items()):
-                write.digests.add(key=tag, value=digest)
-            await calls.call(write, SetTagPinsResponse)
+            await self._write(request, moves, found, own_node)
         return results
+
+    async def _write(
+        self,
+        request: Any,
+        digests: Mapping[str, str],
+        found: Mapping[str, Mapping[str, ImageInfo]],
+        own_node: str,
+    ) -> None:
+        """Store what the tags mean now, and what they name on the nodes."""
+        project = request.project
+        write = cluster_pb2.SetTagPinsRequest(header=request.header, project=project)
+        write.write.request_id = id_bytes(self._environment.ids.new())
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            table = ImageTable(snapshot, project)
+            seen = {
+                tag: add_seen_tags(table.list_seen_tags(tag), found[tag], call.now_unix_s, own_node)
+                for tag in found.keys() & digests.keys()
+            }
+            return set_tag_pins(snapshot, project, digests, call, seen)
+
+        await self._writer.commit_or_dry_run(write, draft, is_large=True)
