@@ -17,7 +17,7 @@ class SeenTag:
 
     Attributes:
         node: The node's name.
-        content: The last 12 digits of the image's content digest.
+        content: The last 12 digits of the image's content digest; empty: the node lacked the tag.
         seen_unix_s: When the tag was looked up.
     """
 

@@ -8530,7 +8530,7 @@ class SeenTag(_message.Message):
     node: _builtins.str
     """The node's name."""
     content: _builtins.str
-    """The last 12 digits of the image's content digest."""
+    """The last 12 digits of the image's content digest; empty: the node lacked the tag."""
     seen_unix_s: _builtins.float
     """When the tag was looked up."""
     def __init__(
