@@ -24,6 +24,7 @@ from dray.model import ImageOptions, PullPolicy
 from dray.node.agent.tasks.images import PlatformChecker
 from dray.node.daemon.node import Feature, Node
 from dray.node.features.images.emulation import find_emulated_architectures
+from dray.node.features.images.tags import move_tag
 from dray.node.runtime.core.images import parse_credentials
 from dray.node.runtime.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
 from dray.node.runtime.interface import (
@@ -192,6 +193,8 @@ async def prefetch_image(runtime: ImageStore, image: ImageFetch) -> AsyncGenerat
         await cancel_and_wait(pulling)
     if isinstance(outcome, Refused):
         raise _make_pull_error(image, outcome)
+    if image.moves_tag:
+        await move_tag(runtime, image.reference, outcome.image_digest)
 
 
 def _parse_credentials(image: ImageFetch) -> RegistryCredentials | None:

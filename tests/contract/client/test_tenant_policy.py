@@ -105,6 +105,19 @@ async def test_a_tenants_image_calls_are_scoped_to_its_project_unless_allowed():
         assert shared.inspect_images.images == query.images[1:]
 
 
+async def test_a_tenant_moves_no_tag_of_a_node():
+    """Not even in a repository that it may use."""
+    image = ImageFetch(f"base:1@sha256:{'1' * 64}")
+    async with two_tenants() as (made, log_in):
+        async with made.client(made.first, tls=log_in("root")) as root:
+            await root.set_user(replace(TENANT, allowed=("image=base",)))
+        made.first.relays.scripts[node_id(1)] = []
+        async with made.client(made.first, tls=log_in(TENANT.name)) as tenant:
+            moving = replace(image, moves_tag=True)
+            assert not [_ async for _ in tenant.fetch_image("n1", moving, project="shop")]
+        assert [request.fetch_image for _, request in made.first.relays.opened] == [image]
+
+
 async def test_a_tenant_copies_only_its_projects_image_between_nodes():
     """The source is asked for the project's name of the image, not for the shared one.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -24,7 +25,7 @@ from dray.node.runtime.interface import (
     Refused,
     RegistryCredentials,
 )
-from dray.views import ImageFetch, ImageLookup, ImageQuery
+from dray.views import ImageFetch, ImageInfo, ImageLookup, ImageQuery
 from tests.support.fakes.engine import Call, FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
 
@@ -36,6 +37,19 @@ def an_engine() -> FakeEngine:
     engine = FakeEngine(lambda: 0.0, images=["web:1"])
     engine.registry["web:2"] = engine.platform
     return engine
+
+
+@pytest.mark.parametrize("moves_tag", [False, True])
+async def test_a_tag_moves_on_request_and_its_old_image_keeps_a_name(moves_tag: bool) -> None:
+    """Also if the node has the new image already."""
+    old, new = (f"sha256:{digit * 64}" for digit in "12")
+    store = AsyncMock()
+    store.pull.return_value = PullResult("new id", was_downloaded=False)
+    store.inspect_image.return_value = ImageInfo(image_id="old id", digests=(old,))
+    image = ImageFetch(f"web:1@{new}", moves_tag=moves_tag)
+    assert [progress async for progress in prefetch_image(store, image)] == []
+    names = [("old id", f"web:dray-copy-{'1' * 16}"), ("new id", "web:1")]
+    assert [call.args for call in store.tag_image.await_args_list] == (names if moves_tag else [])
 
 
 async def test_only_missing_images_are_pulled() -> None:
