@@ -1,8 +1,8 @@
 """Runs `docker compose` on an imported server: with dray for its projects, else with Compose.
 
-The plugin's script starts this module with the host's root, the path of the real Compose, and
-Docker's own arguments. The choice needs only local files, so an outage of the cluster cannot make
-Compose start a project that dray runs.
+The plugin's script starts this module with the host's root, the path of the real Compose, and the
+arguments of Docker or of `docker-compose`. The choice needs only local files, so an outage of the
+cluster cannot make Compose start a project that dray runs.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import hashlib
+import itertools
 import json
 import os
 import shutil
@@ -17,6 +18,7 @@ import signal
 import stat
 import sys
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -29,6 +31,7 @@ _LOCAL_SOCKETS: Final = ("/run/docker.sock", "/run/dray/docker.sock")
 _LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 # The flags with values that can come before the command, and that do not affect the choice.
 _OTHER_DOCKER_FLAGS: Final = ("-l", "--log-level", "--tlscacert", "--tlscert", "--tlskey")
+_DOCKER_SWITCHES: Final = ("-D", "--debug", "--tls", "--tlsverify", "--skip-hostname-check")
 _OTHER_COMPOSE_FLAGS: Final = ("--profile", "--ansi", "--progress", "--parallel")
 _STOPPING_VERBS: Final = ("down", "kill", "rm", "stop")
 _LOCAL_VERBS: Final = ("", "config", "convert", "help", "version")
@@ -40,33 +43,48 @@ def main(arguments: Sequence[str]) -> int:
 
     root, real, *words = arguments
     environment = read_process_environment()
-    docker = _parse_docker_flags(words)
-    command = docker.rest[1:] if docker.rest[:1] == ["compose"] else docker.rest
-    project = find_project(ComposePlugin(Path(root)).list_projects(), command, environment)
-    if project is None or not _is_engine_of(project, find_docker_host(docker, environment)):
+    docker, command = split_docker_flags(words)
+    host = find_docker_host(docker, environment)
+    projects = [p for p in ComposePlugin(Path(root)).list_projects() if _is_engine_of(p, host)]
+    variables = plugin_process.find_config_variables(docker.config, environment)
+    verb, *rest = _parse_compose_flags(command).rest or [""]
+    if verb == "ls" and projects and not {"-h", "--help"} & set(rest):
+        from dray.cli.workflows.takeover.plugin_listing import print_all_projects
+
+        compose = [real, *words[: len(words) - len(rest)]] if real else []
+        os.environ.update(variables)  # noqa: TID251 - for the command's settings
+        run_dray = partial(_run_dray, environment=environment | variables)
+        return print_all_projects(compose, projects, rest, run_dray)
+    if (project := find_project(projects, command, environment)) is None:
         if not real:
             sys.stderr.write("dray: this project was not imported, and Compose is not installed\n")
             return 1
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores it, which is inherited
         os.execv(real, [real, *words])  # noqa: S606 - the user's own command
-    variables = plugin_process.find_config_variables(docker.config, environment)
     os.environ.update(variables)  # noqa: TID251 - for the command's settings
     plugin_process.forward_termination(environment)
     return _run_dray(project, command, environment | variables)
 
 
-def _parse_docker_flags(words: Sequence[str]) -> argparse.Namespace:
-    """Return the flags that Docker passes on from before `compose`, and the remaining words."""
-    if "compose" not in words:  # the script was started by its path
-        return argparse.Namespace(host="", context="", config="", rest=list(words))
+def split_docker_flags(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
+    """Return the flags that choose the engine, and the remaining command of Compose.
+
+    Docker has them before `compose`; a standalone `docker-compose` takes them among its own.
+    """
     parser = _build_parser(("-H", "--host"), ("-c", "--context"), ("--config",))
     for flag in _OTHER_DOCKER_FLAGS:
         parser.add_argument(flag, dest="ignored", nargs="?")
-    parser.add_argument("rest", nargs=argparse.REMAINDER)
-    flags = parser.parse_known_args(words)[0]
-    if flags.rest[:1] != ["compose"]:  # `compose` was only the value of another flag
-        flags.rest = list(words)
-    return flags
+    docker_flags = parser._option_string_actions.keys()
+    value_flags = {*docker_flags, *_build_compose_parser()._option_string_actions}
+    docker, command, remaining = list[str](), list[str](), iter(words)
+    for word in remaining:
+        if not word.startswith("-"):
+            command += remaining if word == "compose" and not command else [word, *remaining]
+            break
+        name = word.partition("=")[0] if word.startswith("--") else word[:2]
+        flags = docker if name in docker_flags or name in _DOCKER_SWITCHES else command
+        flags += [word, *itertools.islice(remaining, word in value_flags)]
+    return parser.parse_known_args(docker)[0], command
 
 
 def _build_parser(*options: tuple[str, ...]) -> argparse.ArgumentParser:
@@ -76,15 +94,19 @@ def _build_parser(*options: tuple[str, ...]) -> argparse.ArgumentParser:
     return parser
 
 
-def _parse_compose_flags(command: Sequence[str]) -> argparse.Namespace:
-    """Return the flags before Compose's command, and the remaining words."""
+def _build_compose_parser() -> argparse.ArgumentParser:
     parser = _build_parser(("-p", "--project-name"), ("--project-directory", "--workdir"))
     parser.add_argument("-f", "--file", action="append", default=[])
     parser.add_argument("--env-file", action="append", default=[])
     for flag in _OTHER_COMPOSE_FLAGS:
         parser.add_argument(flag, dest="ignored", nargs="?")
     parser.add_argument("rest", nargs=argparse.REMAINDER)
-    return parser.parse_known_args(command)[0]
+    return parser
+
+
+def _parse_compose_flags(command: Sequence[str]) -> argparse.Namespace:
+    """Return the flags before Compose's command, and the remaining words."""
+    return _build_compose_parser().parse_known_args(command)[0]
 
 
 def find_project(

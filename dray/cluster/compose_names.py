@@ -1,7 +1,8 @@
-"""Says what `docker compose` would call a replica's container. Pure."""
+"""Says what `docker compose` would call a replica's container or a project's file. Pure."""
 
 from __future__ import annotations
 
+import posixpath
 from typing import Final
 
 from dray.model import SlotKey
@@ -19,3 +20,8 @@ def format_compose_name(slot: SlotKey, container_name: str = "") -> str:
 def format_displaced_name(name: str, container_id: str) -> str:
     """Return the name that a stopped container of Compose gets when a task needs its own."""
     return f"{name}-before-dray-{container_id[:6]}"
+
+
+def resolve_source_file(directory: str, name: str) -> str:
+    """Return the path that Compose would show for one of the files of a `ProjectSource`."""
+    return name if name == "-" else posixpath.normpath(posixpath.join(directory, name))

@@ -165,8 +165,8 @@ class NoticeKind(enum.Enum):
     )
     COMPOSE_LABELS = _Style(
         Importance.ADVICE,
-        "{names} mention com.docker.compose.* labels, which dray does not set; use dray.project, "
-        "dray.service and dray.slot",
+        "{names} mention com.docker.compose.* labels, which dray does not set except on the "
+        "server of an import; use dray.project, dray.service and dray.slot",
     )
     SHARED_NAME = _Style(
         Importance.ADVICE, "the replicas of each of {names} share its container_name as a DNS name"

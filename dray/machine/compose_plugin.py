@@ -1,46 +1,49 @@
-"""Installs the Docker CLI plugin through which `docker compose` reaches imported projects. Blocks.
+"""Installs the script through which each Compose of a host reaches imported projects. Blocks.
 
-The plugin is a script that comes before the real Compose in Docker's search path. It exists while
+The script is Docker's first plugin, and stands in for every other `docker-compose`. It exists while
 the host has the record of at least one project. Every user can read both, and neither is secret.
 """
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import shlex
 import sys
+import threading
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from dray.machine.compose_programs import (
+    DISPLACED_NAME,
+    MARKER,
+    NAME,
+    PLUGIN_DIRECTORIES,
+    list_program_directories,
+)
 from dray.utils.atomic_files import write_file
+from dray.utils.terminal_text import to_plain_text
 
-# Docker searches these in this order, after the user's own directory.
-_PLUGIN_DIRECTORIES: Final = (
-    "usr/local/lib/docker/cli-plugins",
-    "usr/local/libexec/docker/cli-plugins",
-    "usr/lib/docker/cli-plugins",
-    "usr/libexec/docker/cli-plugins",
-)
-_UNCOVERED_PATTERNS: Final = (
-    *("usr/local/bin/docker-compose", "usr/bin/docker-compose", "snap/bin/docker-compose"),
-    *("root/.docker/cli-plugins/docker-compose", "home/*/.docker/cli-plugins/docker-compose"),
-)
 _UNCOVERED_MAX: Final = 10
-_MARKER: Final = "# Written by dray, which removes it with the last imported project."
+_TEXT_CHARS_MAX: Final = 300
+_LOCK: Final = threading.RLock()  # a repair must not bring back what a removal has taken away
+# The last candidate is for a container that has mounted the directory at another path.
 _SCRIPT: Final = """#!/bin/sh
 {marker}
 real=
-for path in {candidates}; do
-    if [ -x "$path" ]; then real=$path; break; fi
+for path in {candidates} "${{0%/*}}/{displaced}"; do
+    if [ -x "$path" ] && ! [ "$path" -ef "$0" ]; then real=$path; break; fi
 done
 if [ "$1" = docker-cli-plugin-metadata ]; then
     echo '{{"SchemaVersion": "0.1.0", "Vendor": "dray", "ShortDescription": "Docker Compose"}}'
     exit
 fi
 if [ -n "$real" ] && {{ [ "$1" = __complete ] || [ ! -d {records} ]; }}; then exec "$real" "$@"; fi
+if [ ! -d {records} ]; then
+    echo "dray: this script stands in for Compose, which is not at" {first} >&2
+    exit 1
+fi
 if [ ! -x {python} ]; then
     echo "dray: cannot run" {python}"; if dray is gone, delete" {records} >&2
     exit 1
@@ -75,12 +78,7 @@ class ComposePlugin:
     @property
     def path(self) -> Path:
         """Where Docker finds it."""
-        return self.root / _PLUGIN_DIRECTORIES[0] / "docker-compose"
-
-    @property
-    def _displaced_path(self) -> Path:
-        """Where a Compose goes that was installed at `path`; Docker ignores this name."""
-        return self.path.with_name("compose.before-dray")
+        return self.root / PLUGIN_DIRECTORIES[0] / NAME
 
     @property
     def _records(self) -> Path:
@@ -88,14 +86,23 @@ class ComposePlugin:
 
     def find_obstacle(self) -> str:
         """Return why it cannot be installed; empty: it can."""
-        directory = next(path for path in self.path.parents if path.is_dir())
-        return "" if os.access(directory, os.W_OK) else f"{directory} is not writable"
+        return list_program_directories(self.root)[0].find_obstacle()
 
     def list_uncovered_programs(self) -> list[str]:
-        """Return the programs that run the real Compose without asking the plugin."""
-        found = (path for pattern in _UNCOVERED_PATTERNS for path in self.root.glob(pattern))
-        paths = (path for path in found if path.resolve() != self.path.resolve())
-        return [str(path) for path in paths if str(path).isprintable()][:_UNCOVERED_MAX]
+        """Return the programs that the script will not be able to stand in for."""
+        paths = (
+            str(directory.program)
+            for directory in list_program_directories(self.root)
+            if os.path.isfile(directory.program)
+            and (directory.find_obstacle() or directory.is_outside(directory.program.parent))
+        )
+        return [_format_text(path) for path in paths][:_UNCOVERED_MAX]
+
+    def list_watched_paths(self) -> list[Path]:
+        """Return the files whose change calls for `refresh`."""
+        programs = [directory.program for directory in list_program_directories(self.root)]
+        displaced = (program.with_name(DISPLACED_NAME) for program in programs)
+        return [self.root / "etc/passwd", *programs, *displaced]
 
     def list_projects(self) -> list[ImportedProject]:
         """Return the records; a damaged one still has its project's name."""
@@ -112,49 +119,77 @@ class ComposePlugin:
 
     def add_project(self, project: ImportedProject) -> None:
         """Send a project's commands to dray from now on."""
-        _make_public_directory(self._records)
-        content = json.dumps(asdict(project)).encode()
-        write_file(self._records / f"{project.name}.json", content, mode=0o644)
-        self.refresh()
+        with _LOCK:
+            _make_public_directory(self._records)
+            content = json.dumps(asdict(project)).encode()
+            write_file(self._records / f"{project.name}.json", content, mode=0o644)
+            if reason := dict(self.refresh()).get(str(self.path)):
+                raise OSError(reason)
 
     def remove_project(self, name: str) -> None:
         """Give a project's commands back to Compose."""
-        (self._records / f"{name}.json").unlink(missing_ok=True)
-        if not self.list_projects():
-            self.remove()
+        with _LOCK:
+            (self._records / f"{name}.json").unlink(missing_ok=True)
+            if not self.list_projects():
+                self.remove()
 
-    def refresh(self) -> None:
-        """Write the script if it is needed; an upgrade changes the path of dray's Python."""
-        if not self.list_projects():
-            return
-        _make_public_directory(self.path.parent)
-        if os.path.lexists(self.path) and not self._is_installed():
-            self.path.replace(self._displaced_path)
-        others = (self.root / directory / "docker-compose" for directory in _PLUGIN_DIRECTORIES[1:])
+    def refresh(self) -> tuple[tuple[str, str], ...]:
+        """Cover new programs, and update the scripts: an upgrade changes the path of dray's Python.
+
+        Returns:
+            The first programs that bypass dray, each with the reason.
+        """
+        uncovered = []
+        with _LOCK:
+            directories = list_program_directories(self.root) if self.list_projects() else []
+            covered = {f"{os.path.realpath(item.program.parent)}/{NAME}" for item in directories}
+            for directory in directories:
+                try:
+                    if directory.program == self.path:
+                        _make_public_directory(self.path.parent)
+                    directory.cover(self._build_script, covered)
+                except OSError as error:
+                    reason = _format_text(error.strerror or str(error))
+                    uncovered.append((_format_text(str(directory.program)), reason))
+        return tuple(sorted(dict(uncovered[:_UNCOVERED_MAX]).items()))
+
+    def remove(self) -> None:
+        """Remove the scripts and all records, and put the displaced programs back."""
+        with _LOCK:
+            # First, because a script that stays then runs Compose for every project.
+            if self._records.is_dir():
+                for path in self._records.iterdir():
+                    path.unlink()
+                self._records.rmdir()
+            errors = []
+            for directory in list_program_directories(self.root):
+                try:
+                    directory.uncover()
+                except OSError as error:
+                    if directory.home is None:  # no user may keep the node from leaving
+                        errors.append(error)
+            if errors:
+                raise errors[0]
+
+    def _build_script(self, displaced: Path) -> bytes:
+        candidates = [displaced]
+        if displaced.parent == self.path.parent.resolve():  # the plugin that Docker would take
+            directories = (self.root / directory for directory in PLUGIN_DIRECTORIES[1:])
+            candidates += (d / name for d in directories for name in (DISPLACED_NAME, NAME))
         script = _SCRIPT.format(
-            marker=_MARKER,
-            candidates=shlex.join(map(str, (self._displaced_path, *others))),
+            marker=MARKER,
+            candidates=shlex.join(map(str, candidates)),
+            first=shlex.quote(str(displaced)),
+            displaced=DISPLACED_NAME,
             records=shlex.quote(str(self._records)),
             python=shlex.quote(sys.executable),
             root=shlex.quote(str(self.root)),
         )
-        write_file(self.path, script.encode(), mode=0o755)
+        return os.fsencode(script)
 
-    def remove(self) -> None:
-        """Remove the script and all records, and put a displaced Compose back."""
-        if self._is_installed():
-            self.path.unlink()
-        if os.path.lexists(self._displaced_path) and not os.path.lexists(self.path):
-            self._displaced_path.rename(self.path)
-        if self._records.is_dir():
-            for path in self._records.iterdir():
-                path.unlink()
-            self._records.rmdir()
 
-    def _is_installed(self) -> bool:
-        with contextlib.suppress(FileNotFoundError), self.path.open("rb") as file:
-            return _MARKER.encode() in file.read(200)
-        return False
+def _format_text(text: str) -> str:
+    return to_plain_text(text)[:_TEXT_CHARS_MAX]
 
 
 def _make_public_directory(path: Path) -> None:

@@ -176,6 +176,7 @@ class ProjectParts:
             containers of it.
         import_directory: The project's directory under Compose; empty: unknown.
         import_services: All services of an imported project, on whichever node they run.
+        import_labels: Compose's labels for the project's new containers on the node of its import.
     """
 
     project: str
@@ -194,6 +195,7 @@ class ProjectParts:
     import_node_id: NodeId | None = None
     import_directory: str = ""
     import_services: tuple[str, ...] = ()
+    import_labels: StringMap = ()
 
     def get_imported_hostname(self, service: str, slot: int) -> str:
         """Return the host name of the Compose container that a slot has replaced, if it is kept."""

@@ -9,7 +9,7 @@ from typing import Final
 from dray.clock import Clock
 from dray.cluster.node_messages import ContainerConflict
 from dray.daemon.log import Logger
-from dray.model import Fault, FaultKind
+from dray.model import Fault, FaultKind, StringMap
 from dray.node.system.signals import ChangeSignal
 
 MESSAGE_CHARS_MAX: Final = 2_000  # of one fault
@@ -24,6 +24,8 @@ class FaultRegistry:
         self._log = log
         self._faults_by_component: dict[str, dict[FaultKind, Fault]] = {}
         self._conflicts_by_component: dict[str, frozenset[ContainerConflict]] = {}
+        self.uncovered_programs: StringMap = ()
+        """The Compose programs that bypass dray, each with the reason."""
         self.changed = ChangeSignal()
         self.late_at_s = math.inf
         """The monotonic time after which the next check of the event loop will find it late."""
@@ -52,6 +54,12 @@ class FaultRegistry:
         after = frozenset(conflicts)
         if after != self._conflicts_by_component.get(component, frozenset()):
             self._conflicts_by_component[component] = after
+            self.changed.notify()
+
+    def replace_uncovered_programs(self, programs: StringMap) -> None:
+        """Replace the Compose programs that bypass dray."""
+        if programs != self.uncovered_programs:
+            self.uncovered_programs = programs
             self.changed.notify()
 
     def set_fault_messages(self, component: str, messages: dict[FaultKind, str]) -> None:

@@ -1266,6 +1266,7 @@ class ProjectParts(_message.Message):
     IMPORT_NODE_ID_FIELD_NUMBER: _builtins.int
     IMPORT_DIRECTORY_FIELD_NUMBER: _builtins.int
     IMPORT_SERVICES_FIELD_NUMBER: _builtins.int
+    IMPORT_LABELS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     has_compose_names: _builtins.bool
@@ -1326,6 +1327,10 @@ class ProjectParts(_message.Message):
     def import_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """With `import_node_id`: all services of the project, on whichever node they run."""
 
+    @_builtins.property
+    def import_labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """With `import_node_id`: Compose's labels for the project's new containers on that node."""
+
     def __init__(
         self,
         *,
@@ -1345,10 +1350,11 @@ class ProjectParts(_message.Message):
         import_node_id: _builtins.bytes | None = ...,
         import_directory: _builtins.str = ...,
         import_services: _abc.Iterable[_builtins.str] | None = ...,
+        import_labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id", "import_node_id", b"import_node_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id", "adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "has_compose_names", b"has_compose_names", "held_services", b"held_services", "import_directory", b"import_directory", "import_node_id", b"import_node_id", "import_services", b"import_services", "imported_hostnames", b"imported_hostnames", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "tenant_volumes", b"tenant_volumes", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id", "adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "has_compose_names", b"has_compose_names", "held_services", b"held_services", "import_directory", b"import_directory", "import_labels", b"import_labels", "import_node_id", b"import_node_id", "import_services", b"import_services", "imported_hostnames", b"imported_hostnames", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "tenant_volumes", b"tenant_volumes", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__import_node_id: _TypeAlias = _typing.Literal["import_node_id"]  # noqa: Y015
     _WhichOneofArgType__import_node_id: _TypeAlias = _typing.Literal["_import_node_id", b"_import_node_id"]  # noqa: Y015

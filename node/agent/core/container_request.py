@@ -32,7 +32,7 @@ from dray.model import (
     TaskTemplate,
     string_map,
 )
-from dray.names import ClusterId, TaskId, dns_label
+from dray.names import ClusterId, TaskId, dns_label, job_of_run
 from dray.node.agent.core.oom_scores import choose_oom_score
 from dray.node.runtime.interface import (
     ContainerIdentity,
@@ -195,7 +195,9 @@ def build_container_request(
     keeps_id = reaches_docker(template.container)
     default_hostname = f"{dns_label(slot.service)}-{slot.slot}"[-63:].lstrip("-")
     hostname = work.project_parts.get_imported_hostname(slot.service, slot.slot) or default_hostname
-    labels = _build_swarm_labels(work) | dict(template.container.labels)
+    labels = (
+        _build_swarm_labels(work) | _build_compose_labels(work) | dict(template.container.labels)
+    )
     if template.container_name:
         labels[LABEL_CHOSEN_NAME] = template.container_name
     return ContainerRequest(
@@ -266,6 +268,22 @@ def _build_swarm_labels(work: AttemptSpec) -> dict[str, str]:
         "com.docker.swarm.service.name": service,
         "com.docker.swarm.task.id": work.task.task_id,
         "com.docker.swarm.task.name": f"{service}.{number}.{work.task.task_id}",
+    }
+
+
+def _build_compose_labels(work: AttemptSpec) -> dict[str, str]:
+    """Return Compose's labels on the server of an import.
+
+    `config-hash` is left out: since 2.16, Compose touches no container without it.
+    """
+    parts, slot = work.project_parts, work.task.slot
+    if not parts.import_labels or parts.import_node_id != work.node_id:
+        return {}
+    service = (work.spec_entry.is_job and job_of_run(slot.service)) or slot.service
+    return dict(parts.import_labels) | {
+        "com.docker.compose.service": service,
+        "com.docker.compose.container-number": str(slot.slot),
+        "com.docker.compose.oneoff": str(service != slot.service),
     }
 
 

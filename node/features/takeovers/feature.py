@@ -9,12 +9,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, assert_never
 
-from dray.daemon.failures import log_failure
 from dray.errors import DrayError, FailedPrecondition
 from dray.machine.compose_plugin import ComposePlugin, ImportedProject
 from dray.node.daemon.node import Feature, Node
 from dray.node.features.takeovers.core import list_guarded_projects
 from dray.node.session.relays import Relay
+from dray.node.system.signals import ChangeSignal
 from dray.views import ComposeAction, ComposeCommand, ComposeReport, PluginReport
 
 if TYPE_CHECKING:
@@ -23,16 +23,32 @@ if TYPE_CHECKING:
 
 def declare_takeovers(node: Node) -> Feature:
     """Return what the feature contributes to the daemon."""
+    locks, served = weakref.WeakValueDictionary[str, asyncio.Lock](), ChangeSignal()
 
-    def refresh_plugin() -> None:
-        with log_failure(node.log, "plugin not updated", OSError, DrayError):
-            ComposePlugin().refresh()
+    async def serve(node: Node, relay: Relay, command: ComposeCommand) -> None:
+        try:
+            await _serve(locks, node, relay, command)
+        finally:
+            served.notify()
 
     return Feature(
-        loops={"compose guard": partial(_guard, node)},
-        relays={"compose": partial(_serve, weakref.WeakValueDictionary())},
-        start=refresh_plugin,
+        loops={
+            "compose guard": partial(_guard, node),
+            "compose plugin": partial(_keep_plugin, node, served),
+        },
+        relays={"compose": serve},
     )
+
+
+async def _keep_plugin(node: Node, served: ChangeSignal) -> None:
+    """Repair the plugin while there is one; only a command of the leader installs it."""
+    plugin, version = ComposePlugin(), -1
+    while True:
+        version = await served.wait(version)
+        if await asyncio.to_thread(plugin.list_projects):
+            from dray.node.features.takeovers.plugin_repair import repair_plugin
+
+            await repair_plugin(node, plugin)
 
 
 async def _guard(node: Node) -> None:

@@ -77,9 +77,8 @@ class DataInspector:
     async def inspect(self, query: DataQuery) -> DataInventory:
         """Return the volumes and paths of a query that exist."""
         project = query.compose_project
-        composed = await self._read_setups(
-            await self._runtime.list_compose_containers(project) if project else ()
-        )
+        labelled = await self._runtime.list_compose_containers(project) if project else ()
+        composed = [setup for setup in await self._read_setups(labelled) if not setup.task_id]
         mounted = (mount.source for setup in composed for mount in _list_written(setup))
         orphans = await self._list_orphans(query) if query.with_orphans else ()
         names = list(dict.fromkeys((*query.names, *mounted, *orphans)))[:NAMES_MAX]

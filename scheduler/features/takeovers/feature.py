@@ -328,7 +328,7 @@ def _describe_plugin(takeover: Takeover, plugin: PluginReport | None) -> list[st
         return [f"{text}: {plugin.obstacle}" if plugin else f"note: {text}"]
     note = (
         f"note: the plugin {plugin.path} on {node} will run `dray compose` for {project}, and "
-        "Compose for other projects; --no-plugin omits it"
+        "Compose for other projects. So will every `docker-compose` there; --no-plugin omits both"
     )
     if not plugin.uncovered_programs:
         return [note]

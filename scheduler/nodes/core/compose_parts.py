@@ -5,8 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.model import ProjectParts, ServiceKey, VolumeSpec, string_map
+from dray.cluster.compose_names import resolve_source_file
+from dray.model import ProjectParts, ProjectSource, ServiceKey, StringMap, VolumeSpec, string_map
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import Takeover
 
 
 def add_compose_parts(snapshot: Snapshot, parts: ProjectParts) -> ProjectParts:
@@ -21,10 +23,29 @@ def add_compose_parts(snapshot: Snapshot, parts: ProjectParts) -> ProjectParts:
             import_node_id=takeover.node_id,
             import_directory=takeover.directory,
             import_services=tuple(key.service for key in keys if key in snapshot.services),
+            import_labels=_build_project_labels(takeover, record.source),
         )
     has_names = bool(record and record.source and record.source.has_compose_names)
     volumes = tuple(_add_labels(volume, parts.project) for volume in parts.volumes)
     return replace(parts, volumes=volumes, has_compose_names=has_names)
+
+
+def _build_project_labels(takeover: Takeover, source: ProjectSource | None) -> StringMap:
+    """Return the labels by which scripts find a project's containers and files.
+
+    Compose before 2.16 takes containers with them for its own, so they need the plugin.
+    """
+    if not takeover.has_plugin:
+        return ()
+    prefix, source = "com.docker.compose.project", source or ProjectSource()
+    labels = {prefix: takeover.project}
+    if directory := takeover.directory:
+        labels[f"{prefix}.working_dir"] = directory
+        for key, names in (("config_files", source.files), ("environment_file", source.env_files)):
+            if names:
+                paths = (resolve_source_file(directory, name) for name in names)
+                labels[f"{prefix}.{key}"] = ",".join(paths)
+    return string_map(labels)
 
 
 def _add_labels(volume: VolumeSpec, project: str) -> VolumeSpec:

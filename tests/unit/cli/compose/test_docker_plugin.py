@@ -96,13 +96,34 @@ def test_the_last_project_takes_the_plugin_with_it_and_compose_returns(installed
     assert not list((installed.root / "var/lib").iterdir())
 
 
-def test_programs_that_bypass_the_plugin_are_named(installed):
-    """A link to the plugin's own path does not."""
-    own = "home/ci/.docker/cli-plugins/docker-compose"
-    write(installed.root, {"usr/bin/docker-compose": "", own: "", "usr/local/bin/a": ""})
-    (installed.root / "usr/local/bin/docker-compose").symlink_to(installed.path)
-    expected = [f"{installed.root}/{path}" for path in ("usr/bin/docker-compose", own)]
-    assert installed.list_uncovered_programs() == expected
+@pytest.mark.parametrize(
+    ("words", "host", "command"),
+    [
+        ("-D -H ssh://b compose -f compose up", "ssh://b", "-f compose up"),
+        (
+            "-f compose --tlsverify --host=tcp://b:1 -p x up -H",
+            "tcp://b:1",
+            "-f compose -p x up -H",
+        ),
+        ("--log-level ERROR -Hssh://b exec compose ls", "ssh://b", "exec compose ls"),
+        ("--version", "", "--version"),
+    ],
+)
+def test_the_engines_flags_are_found_for_docker_and_a_standalone_compose(words, host, command):
+    """`compose` can also be the name of a file or of a service."""
+    docker, rest = plugin.split_docker_flags(words.split())
+    assert (docker.host, rest) == (host, command.split())
+
+
+@pytest.mark.slow
+def test_a_list_without_an_imported_project_fails_but_shows_the_others(installed):
+    """Compose's own entry for it comes from containers that are left over."""
+    rows = [{"Name": name, "Status": "exited(1)", "ConfigFiles": "/c"} for name in ("shop", "wiki")]
+    installed.path.with_name("compose.before-dray").write_text(
+        f"#!/bin/sh\necho '{json.dumps(rows)}'"
+    )
+    listed = run(installed, "compose", "ls", "-aq")
+    assert (listed.returncode, listed.stdout, "login" in listed.stderr) == (1, "wiki\n", True)
 
 
 @pytest.mark.slow

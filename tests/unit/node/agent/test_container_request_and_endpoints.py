@@ -102,6 +102,21 @@ def test_a_container_has_swarm_compatible_labels() -> None:
     assert own in request.spec.labels
 
 
+def test_only_the_server_of_an_import_gives_composes_labels() -> None:
+    """Without `config-hash`, the real Compose leaves the container alone."""
+    prefix, work = "com.docker.compose.", a_work()
+    own = ((f"{prefix}project", "shop"),)
+    parts = dataclasses.replace(work.project_parts, import_node_id="n7", import_labels=own)
+
+    def find_labels(node_id: str) -> dict[str, str]:
+        placed = dataclasses.replace(work, project_parts=parts, node_id=node_id)
+        request = build_container_request(placed, ContainerNetwork("dray"), mounts=(), shared={})
+        return {k.removeprefix(prefix): v for k, v in request.spec.labels if k.startswith(prefix)}
+
+    expected = {"project": "shop", "service": "web", "container-number": "3", "oneoff": "False"}
+    assert (find_labels("n7"), find_labels("n8")) == (expected, {})
+
+
 def test_uts_host_sets_no_hostname() -> None:
     """Docker refuses a host name beside `uts: host`."""
     entry = an_entry(security=Security(uts_mode="host"))

@@ -72,6 +72,6 @@ def _check_compose_labels(
             yield Notice(
                 NoticeKind.COMPOSE_LABELS,
                 service.name,
-                f"{service.name} mentions com.docker.compose.* labels, which dray does not set; "
-                "use dray.project, dray.service and dray.slot",
+                f"{service.name} mentions com.docker.compose.* labels, which dray does not set "
+                "except on the server of an import; use dray.project, dray.service and dray.slot",
             )
