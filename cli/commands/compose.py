@@ -33,7 +33,7 @@ EXAMPLES = {
     "dray compose ps --format json": "list the containers with Compose's keys",
 }
 
-COMPOSE_VERSION: Final = "5.5.1"  # the release that `tests/differential` compares with
+COMPOSE_VERSION: Final = "5.8.1"  # the release that `tests/differential` compares with
 # Compose has no limit. This one outlasts slow starts, and still ends a wait for a missing node.
 WAIT_TIMEOUT_S: Final = 1_800.0
 

@@ -19,6 +19,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("services", nargs="*", metavar="SERVICE", help="only these services")
     add_compose_flags(parser)
     for flags, text in (
+        ("--ignore-missing", "skip the images that this computer does not have"),
         ("--ignore-push-failures", "warn about an image that cannot be pushed, and go on"),
         ("--include-deps", "also push the services that they depend on"),
         ("-q --quiet", "print the output of a push only if it fails"),
@@ -31,5 +32,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.workflows.compose.built_images import load_selection, push_images
 
     loaded = load_selection(args, context, with_dependencies=args.include_deps)
-    push_images(context, loaded, is_quiet=args.quiet, ignores_failures=args.ignore_push_failures)
+    push_images(
+        context,
+        loaded,
+        is_quiet=args.quiet,
+        ignores_failures=args.ignore_push_failures,
+        ignores_missing=args.ignore_missing,
+    )
     return ExitCode.CONVERGED

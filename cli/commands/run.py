@@ -32,6 +32,7 @@ _SWITCHES: Final = {
     "-P --service-ports": "publish the ports of the service",
     "--use-aliases": "give it the DNS names of the service",
     "--no-deps": "neither start nor wait for the services that it depends on",
+    "--no-recreate": "keep all deployed dependencies as they are, also stopped ones",
     "--build": "build the images first (default: those that the project lacks)",
     "--remove-orphans": "remove services that are not in the file",
     "-i --interactive": "connect standard input (default, except for a scheduled job)",

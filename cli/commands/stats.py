@@ -18,6 +18,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-a", "--all", action="store_true", help="include stopped containers")
     parser.add_argument("--no-stream", action="store_true", help="print it once and exit")
     parser.add_argument("--no-trunc", action="store_true", help="abbreviate nothing")
+    parser.add_argument("--all-projects", action="store_true", help="include every project")
+    parser.add_argument("--aggregate", action="store_true", help="print one line per project")
     add_template_flag(parser)
 
 

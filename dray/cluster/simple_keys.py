@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 ValueKind: TypeAlias = Literal[
-    "text", "signal", "flag", "optional flag", "integer", "microseconds", "size",
+    "text", "signal", "flag", "optional flag", "integer", "mask", "microseconds", "size",
     "list", "names", "text or list", "pairs", "options",
 ]  # fmt: skip
 
@@ -76,6 +76,7 @@ SIMPLE_KEYS: Final = {
     "storage_opt": SimpleKey("options", "limits.storage_opt", "HostConfig.StorageOpt"),
     "sysctls": SimpleKey("pairs", "security.sysctls", "HostConfig.Sysctls"),
     "tty": SimpleKey("flag", "tty", "Tty"),
+    "umask": SimpleKey("mask", "umask", "HostConfig.Umask"),
     "user": SimpleKey("text", "user", "User"),
     "userns_mode": SimpleKey("text", "security.userns_mode", "HostConfig.UsernsMode"),
     "uts": SimpleKey("text", "security.uts_mode", "HostConfig.UTSMode"),

@@ -324,6 +324,7 @@ class ContainerSpec:
         domainname: As the file says it.
         labels: Labels of the container.
         annotations: OCI annotations.
+        umask: The permission bits that new files do not get; None: the runtime's default.
         init: Run a small init as PID 1; None: the engine's default.
         tty: Give it a terminal.
         stdin_open: Keep its standard input open.
@@ -364,6 +365,7 @@ class ContainerSpec:
     domainname: str = ""
     labels: StringMap = ()
     annotations: StringMap = ()
+    umask: int | None = None
     init: bool | None = None
     tty: bool = False
     stdin_open: bool = False

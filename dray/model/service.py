@@ -218,6 +218,7 @@ class NetworkAttachment:
         gateway_priority: Which network's gateway is the default, highest wins.
         interface_name: Name of the interface in the container; empty: allocated.
         driver_opts: Options of the driver.
+        use_service_name_alias: Whether the service's own name resolves there; None: it does.
     """
 
     network: str
@@ -230,6 +231,7 @@ class NetworkAttachment:
     gateway_priority: int = 0
     interface_name: str = ""
     driver_opts: StringMap = ()
+    use_service_name_alias: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

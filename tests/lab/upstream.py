@@ -57,7 +57,11 @@ RECIPES: Final = {
             "runc": "runc==1.4.1",
         },
     ),
-    "compose": Recipe(conda_packages={"docker-compose": "docker-compose==5.5.1"}),
+    "compose": Recipe(
+        "v5.8.1",
+        {"docker-compose": "github.com/docker/compose/v5/cmd"},
+        "-X github.com/docker/compose/v5/internal.Version=v5.8.1",
+    ),
     "sops-3.13": Recipe(conda_packages={"sops": "go-sops==3.13.1", "age-keygen": "age==1.3.1"}),
     "restic-0.18": Recipe(conda_packages={"restic": "restic==0.18.1", "weed": "seaweedfs==4.18"}),
     "traefik-3.7": Recipe(conda_packages={"traefik": "traefik==3.7.1"}),

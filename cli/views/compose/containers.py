@@ -91,12 +91,12 @@ class Container:
 
 def list_containers(records: Iterable[ServiceRecord], tasks: Sequence[Task]) -> list[Container]:
     """Return the containers of services by name, from their tasks and the history of those."""
-    chosen: dict[str, dict[int, Task]] = {}
+    chosen: dict[tuple[str, str], dict[int, Task]] = {}
     for task in sorted(tasks, key=_rank):
-        chosen.setdefault(task.slot.service, {})[task.slot.slot] = task
+        chosen.setdefault((task.slot.project, task.slot.service), {})[task.slot.slot] = task
     containers = []
     for record in records:
-        by_number = chosen.get(record.spec.name, {})
+        by_number = chosen.get((record.project, record.spec.name), {})
         current = {number for number, task in by_number.items() if not task.is_replaced}
         containers += [
             Container(record, n, to_docker_state(by_number[n]) or "unknown", by_number[n])

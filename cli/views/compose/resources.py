@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.views.compose.containers import SHORT_ID_LENGTH, Container
@@ -13,6 +14,7 @@ from dray.images import full_name
 from dray.views import SlotState
 
 if TYPE_CHECKING:
+    from dray.model import TaskUsage
     from dray.views import Project, Service, StoredImage, StoredVolume
 
 STATS_TABLE: Final = (
@@ -28,6 +30,19 @@ STATS_HEADINGS: Final = {
     "MemUsage": "MEM USAGE / LIMIT",
     "Name": "NAME",
     "NetIO": "NET I/O",
+    "PIDs": "PIDS",
+}
+ALL_STATS_HEADINGS: Final = {"Project": "PROJECT"} | {
+    key: STATS_HEADINGS[key]
+    for key in ("Name", "CPUPerc", "MemUsage", "MemPerc", "NetIO", "BlockIO", "PIDs")
+}
+PROJECT_STATS_HEADINGS: Final = {
+    "Project": "PROJECT",
+    "Containers": "CONTAINERS",
+    "CPUPerc": "CPU %",
+    "MemUsage": "MEM USAGE",
+    "NetIO": "NET I/O",
+    "BlockIO": "BLOCK I/O",
     "PIDs": "PIDS",
 }
 VOLUMES_TABLE: Final = "{{.Driver}}\t{{.Name}}"
@@ -154,13 +169,51 @@ def build_stats_row(container: Container, node_memory_bytes: int, *, is_truncate
         return row
     limit_bytes = container.record.spec.task.container.limits.memory_bytes or node_memory_bytes
     sizes = (format_size(size, is_binary=True) for size in (usage.memory_bytes, limit_bytes))
-    return row | {
-        "BlockIO": " / ".join(map(format_size, (usage.block_read_bytes, usage.block_write_bytes))),
-        "CPUPerc": f"{usage.cpu_millis / 10:.2f}%",
-        "MemPerc": f"{100 * usage.memory_bytes / limit_bytes:.2f}%" if limit_bytes else "--",
-        "MemUsage": " / ".join(sizes),
-        "NetIO": " / ".join(map(format_size, (usage.network_rx_bytes, usage.network_tx_bytes))),
-        "PIDs": str(usage.pids),
+    return (
+        row
+        | _sum_usage([usage])
+        | {
+            "MemPerc": f"{100 * usage.memory_bytes / limit_bytes:.2f}%" if limit_bytes else "--",
+            "MemUsage": " / ".join(sizes),
+            "PIDs": str(usage.pids),
+        }
+    )
+
+
+def add_projects(containers: Sequence[Container], rows: Sequence[Row]) -> list[Row]:
+    """Return the rows of `stats --all-projects`, from each container's row of `stats`."""
+    extended = [
+        {**row, "Project": item.record.project, "PIDs": _sum_usage(_list_usages([item]))["PIDs"]}
+        for item, row in zip(containers, rows, strict=True)
+    ]
+    extended.sort(key=itemgetter("Project", "Name"))
+    return [{key: row[key] for key in ALL_STATS_HEADINGS} for row in extended]
+
+
+def sum_project_stats(containers: Sequence[Container]) -> list[Row]:
+    """Return the rows of `stats --aggregate`."""
+    by_project: dict[str, list[Container]] = {}
+    for container in containers:
+        by_project.setdefault(container.record.project, []).append(container)
+    return [
+        {"Project": project, "Containers": len(members), **_sum_usage(_list_usages(members))}
+        for project, members in sorted(by_project.items())
+    ]
+
+
+def _list_usages(containers: Sequence[Container]) -> list[TaskUsage]:
+    return [item.task.usage for item in containers if item.task and item.task.usage]
+
+
+def _sum_usage(usages: Sequence[TaskUsage]) -> dict[str, Any]:
+    net = sum(u.network_rx_bytes for u in usages), sum(u.network_tx_bytes for u in usages)
+    block = sum(u.block_read_bytes for u in usages), sum(u.block_write_bytes for u in usages)
+    return {
+        "CPUPerc": f"{sum(usage.cpu_millis for usage in usages) / 10:.2f}%",
+        "MemUsage": format_size(sum(usage.memory_bytes for usage in usages), is_binary=True),
+        "NetIO": " / ".join(map(format_size, net)),
+        "BlockIO": " / ".join(map(format_size, block)),
+        "PIDs": sum(usage.pids for usage in usages),
     }
 
 

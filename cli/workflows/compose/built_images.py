@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from dray.cli.base.arguments import select_files
 from dray.deploy.deployment import Deployment
-from dray.deploy.images.docker_client import push_image
+from dray.deploy.images.docker_client import inspect_local_images, push_image
 from dray.deploy.options import DeployOptions
 from dray.errors import FailedPrecondition, NotFound, UsageError
 
@@ -32,7 +32,12 @@ def load_selection(
 
 
 def push_images(
-    context: Context, loaded: Loaded, *, is_quiet: bool, ignores_failures: bool = False
+    context: Context,
+    loaded: Loaded,
+    *,
+    is_quiet: bool,
+    ignores_failures: bool = False,
+    ignores_missing: bool = False,
 ) -> None:
     """Push the built images that the file names, with their further tags."""
     config: Any = loaded.config["services"]
@@ -44,7 +49,11 @@ def push_images(
             references += [build.image, *tags]
     if not references:
         context.warn("nothing to push: no selected service has both `build` and `image`")
+    present = inspect_local_images(references) if ignores_missing else references
     for reference in dict.fromkeys(references):
+        if reference not in present:
+            context.warn(f"skipping {reference}: this computer does not have it")
+            continue
         try:
             push_image(reference, io.StringIO() if is_quiet else context.err)
         except FailedPrecondition as error:

@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from dray.compose.mount_owners import list_mount_owners
 from dray.errors import NotFound
 
 
@@ -43,7 +44,8 @@ def drop_unused_resources(config: Mapping[str, Any]) -> dict[str, Any]:
     Those with `x-dray` stay, and those that one names, such as the certificate of a route.
     """
     services = config["services"].values()
-    users = [*services, *(service["build"] for service in services if service.get("build"))]
+    users = [owner for service in services for _, owner in list_mount_owners(service)]
+    users += [service["build"] for service in services if service.get("build")]
     settings = repr([owner.get("x-dray") for owner in (config, *services)])
     named = set(re.findall(r"[\w.-]+", settings))
     result = dict(config)

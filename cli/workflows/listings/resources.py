@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.exit_status import ExitCode
@@ -19,6 +19,7 @@ from dray.cli.workflows.services.main_process import ask_container
 from dray.cli.workflows.storage.inventory import fetch_inventory, report_skipped_nodes
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.directories import is_directory_key
+from dray.errors import UsageError
 from dray.utils.concurrency import gather_or_cancel, run_both
 from dray.utils.terminal_text import get_raw_stream
 from dray.views import ExecStart, TaskTarget
@@ -133,23 +134,17 @@ def print_processes(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def print_stats(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run `dray stats`."""
-    project, names = select_project(args, context)
+    if args.services and (args.all_projects or args.aggregate):
+        raise UsageError("--all-projects and --aggregate cannot be combined with a service")
+    project, names = ("", []) if args.all_projects else select_project(args, context)
 
     async def follow(client: Client) -> None:
         nodes = (await client.list_nodes()).nodes
         memory = {node.record.name: node.info.capacity.memory_bytes for node in nodes if node.info}
         while True:
             containers = await _fetch_measured(client, project, names, is_patient=args.no_stream)
-            rows = [
-                resources.build_stats_row(
-                    item,
-                    memory.get(item.task.node_name, 0) if item.task else 0,
-                    is_truncated=not args.no_trunc,
-                )
-                for item in (containers if args.all else select_active(containers))
-            ]
-            lines = format_rows(
-                rows, args.template, resources.STATS_TABLE, resources.STATS_HEADINGS
+            lines = _format_stats(
+                args, containers if args.all else select_active(containers), memory
             )
             if context.out.isatty() and not args.no_stream:
                 get_raw_stream(context.out).write(_CLEAR_SCREEN)
@@ -160,6 +155,29 @@ def print_stats(args: argparse.Namespace, context: Context) -> ExitCode:
 
     context.call(follow)
     return ExitCode.CONVERGED
+
+
+def _format_stats(
+    args: argparse.Namespace, containers: Sequence[Container], memory_by_node: Mapping[str, int]
+) -> list[str]:
+    rows = [
+        resources.build_stats_row(
+            item,
+            memory_by_node.get(item.task.node_name, 0) if item.task else 0,
+            is_truncated=not args.no_trunc,
+        )
+        for item in containers
+    ]
+    if args.aggregate:
+        rows, headings = resources.sum_project_stats(containers), resources.PROJECT_STATS_HEADINGS
+    elif args.all_projects:
+        rows, headings = resources.add_projects(containers, rows), resources.ALL_STATS_HEADINGS
+    else:
+        return format_rows(rows, args.template, resources.STATS_TABLE, resources.STATS_HEADINGS)
+    if args.template == "json":  # unlike Docker's, these lists are one array
+        return [dump_json(rows)]
+    table = "\t".join(f"{{{{.{key}}}}}" for key in headings)
+    return format_rows(rows, args.template, table, headings)
 
 
 async def _fetch_measured(

@@ -101,6 +101,7 @@ def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
     options = DeployOptions(
         services=(name,),
         no_deps=args.no_deps,
+        no_recreate=args.no_recreate,
         build=args.build,
         pull=pull,
         remove_orphans=args.remove_orphans,

@@ -2585,6 +2585,7 @@ class ContainerSpec(_message.Message):
     PLACEHOLDERS_FIELD_NUMBER: _builtins.int
     ENGINE_SOCKET_FIELD_NUMBER: _builtins.int
     READ_METRICS_FIELD_NUMBER: _builtins.int
+    UMASK_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """"uid[:gid]" or names; empty: the image's."""
     working_dir: _builtins.str
@@ -2615,6 +2616,8 @@ class ContainerSpec(_message.Message):
     """Docker's socket among its mounts is that of the node's engine, not the cluster's."""
     read_metrics: _builtins.bool
     """The node serves the cluster's metrics on 127.0.0.1:7408 in the container."""
+    umask: _builtins.int
+    """The permission bits that new files do not get; absent: the runtime's default."""
     @_builtins.property
     def image(self) -> Global___ImageOptions:
         """Which image. Refused when absent."""
@@ -2737,10 +2740,11 @@ class ContainerSpec(_message.Message):
         placeholders: _builtins.bool = ...,
         engine_socket: _builtins.bool = ...,
         read_metrics: _builtins.bool = ...,
+        umask: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_hostname", b"_hostname", "_init", b"_init", "_stop_grace_s", b"_stop_grace_s", "command", b"command", "entrypoint", b"entrypoint", "healthcheck", b"healthcheck", "hostname", b"hostname", "image", b"image", "init", b"init", "limits", b"limits", "logging", b"logging", "security", b"security", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_hostname", b"_hostname", "_init", b"_init", "_stop_grace_s", b"_stop_grace_s", "_umask", b"_umask", "command", b"command", "entrypoint", b"entrypoint", "healthcheck", b"healthcheck", "hostname", b"hostname", "image", b"image", "init", b"init", "limits", b"limits", "logging", b"logging", "security", b"security", "stop_grace_s", b"stop_grace_s", "umask", b"umask"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_hostname", b"_hostname", "_init", b"_init", "_stop_grace_s", b"_stop_grace_s", "annotations", b"annotations", "command", b"command", "configs", b"configs", "devices", b"devices", "dns", b"dns", "dns_opt", b"dns_opt", "dns_search", b"dns_search", "domainname", b"domainname", "engine_socket", b"engine_socket", "entrypoint", b"entrypoint", "environment", b"environment", "extra_hosts", b"extra_hosts", "group_add", b"group_add", "healthcheck", b"healthcheck", "hostname", b"hostname", "image", b"image", "init", b"init", "isolation", b"isolation", "labels", b"labels", "limits", b"limits", "logging", b"logging", "mounts", b"mounts", "placeholders", b"placeholders", "post_start", b"post_start", "pre_stop", b"pre_stop", "read_metrics", b"read_metrics", "runtime", b"runtime", "secrets", b"secrets", "security", b"security", "stdin_open", b"stdin_open", "stop_grace_s", b"stop_grace_s", "stop_signal", b"stop_signal", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_hostname", b"_hostname", "_init", b"_init", "_stop_grace_s", b"_stop_grace_s", "_umask", b"_umask", "annotations", b"annotations", "command", b"command", "configs", b"configs", "devices", b"devices", "dns", b"dns", "dns_opt", b"dns_opt", "dns_search", b"dns_search", "domainname", b"domainname", "engine_socket", b"engine_socket", "entrypoint", b"entrypoint", "environment", b"environment", "extra_hosts", b"extra_hosts", "group_add", b"group_add", "healthcheck", b"healthcheck", "hostname", b"hostname", "image", b"image", "init", b"init", "isolation", b"isolation", "labels", b"labels", "limits", b"limits", "logging", b"logging", "mounts", b"mounts", "placeholders", b"placeholders", "post_start", b"post_start", "pre_stop", b"pre_stop", "read_metrics", b"read_metrics", "runtime", b"runtime", "secrets", b"secrets", "security", b"security", "stdin_open", b"stdin_open", "stop_grace_s", b"stop_grace_s", "stop_signal", b"stop_signal", "tty", b"tty", "umask", b"umask", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__hostname: _TypeAlias = _typing.Literal["hostname"]  # noqa: Y015
     _WhichOneofArgType__hostname: _TypeAlias = _typing.Literal["_hostname", b"_hostname"]  # noqa: Y015
@@ -2748,12 +2752,16 @@ class ContainerSpec(_message.Message):
     _WhichOneofArgType__init: _TypeAlias = _typing.Literal["_init", b"_init"]  # noqa: Y015
     _WhichOneofReturnType__stop_grace_s: _TypeAlias = _typing.Literal["stop_grace_s"]  # noqa: Y015
     _WhichOneofArgType__stop_grace_s: _TypeAlias = _typing.Literal["_stop_grace_s", b"_stop_grace_s"]  # noqa: Y015
+    _WhichOneofReturnType__umask: _TypeAlias = _typing.Literal["umask"]  # noqa: Y015
+    _WhichOneofArgType__umask: _TypeAlias = _typing.Literal["_umask", b"_umask"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__hostname) -> _WhichOneofReturnType__hostname | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__init) -> _WhichOneofReturnType__init | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__stop_grace_s) -> _WhichOneofReturnType__stop_grace_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__umask) -> _WhichOneofReturnType__umask | None: ...
 
 Global___ContainerSpec: _TypeAlias = ContainerSpec  # noqa: Y015
 
@@ -3043,6 +3051,7 @@ class NetworkAttachment(_message.Message):
     GATEWAY_PRIORITY_FIELD_NUMBER: _builtins.int
     INTERFACE_NAME_FIELD_NUMBER: _builtins.int
     DRIVER_OPTS_FIELD_NUMBER: _builtins.int
+    USE_SERVICE_NAME_ALIAS_FIELD_NUMBER: _builtins.int
     network: _builtins.str
     """The key under the project's `networks:`."""
     ipv4_address: _builtins.str
@@ -3057,6 +3066,8 @@ class NetworkAttachment(_message.Message):
     """Which network's gateway is the default, highest wins."""
     interface_name: _builtins.str
     """Name of the interface in the container; empty: allocated."""
+    use_service_name_alias: _builtins.bool
+    """Whether the service's own name resolves there; absent: it does."""
     @_builtins.property
     def aliases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Further names of the service there."""
@@ -3082,12 +3093,15 @@ class NetworkAttachment(_message.Message):
         gateway_priority: _builtins.int = ...,
         interface_name: _builtins.str = ...,
         driver_opts: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+        use_service_name_alias: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_use_service_name_alias", b"_use_service_name_alias", "use_service_name_alias", b"use_service_name_alias"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "driver_opts", b"driver_opts", "gateway_priority", b"gateway_priority", "interface_name", b"interface_name", "ipv4_address", b"ipv4_address", "ipv6_address", b"ipv6_address", "link_local_ips", b"link_local_ips", "mac_address", b"mac_address", "network", b"network", "priority", b"priority"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_use_service_name_alias", b"_use_service_name_alias", "aliases", b"aliases", "driver_opts", b"driver_opts", "gateway_priority", b"gateway_priority", "interface_name", b"interface_name", "ipv4_address", b"ipv4_address", "ipv6_address", b"ipv6_address", "link_local_ips", b"link_local_ips", "mac_address", b"mac_address", "network", b"network", "priority", b"priority", "use_service_name_alias", b"use_service_name_alias"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__use_service_name_alias: _TypeAlias = _typing.Literal["use_service_name_alias"]  # noqa: Y015
+    _WhichOneofArgType__use_service_name_alias: _TypeAlias = _typing.Literal["_use_service_name_alias", b"_use_service_name_alias"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__use_service_name_alias) -> _WhichOneofReturnType__use_service_name_alias | None: ...
 
 Global___NetworkAttachment: _TypeAlias = NetworkAttachment  # noqa: Y015
 

@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from dray.compose.mount_owners import list_mounts
 from dray.compose.parse.tree import MarkedDict, MarkedList, with_marks
 
 _NAMESPACE_KEYS: Final = ("network_mode", "ipc", "pid", "uts", "cgroup")
@@ -72,7 +73,7 @@ def _normalise_service(service: MarkedDict, environment: Mapping[str, str]) -> N
         _fill_variables_from_environment(build, "args", environment, keep_unset=False)
     _fill_variables_from_environment(service, "environment", environment, keep_unset=True)
     _add_implicit_dependencies(service)
-    for volume in service.get("volumes") or ():
+    for volume in list_mounts(service):
         if isinstance(volume, MarkedDict) and isinstance(volume.get("target"), str):
             volume["target"] = posixpath.normpath(volume["target"] or ".")
     image = service.get("image")

@@ -14,6 +14,7 @@ from dray.compose.canonical.short_syntax import (
     parse_ports,
     parse_volume,
 )
+from dray.compose.mount_owners import list_mount_owners, list_mounts
 from dray.compose.parse.scalars import format_scalar
 from dray.compose.parse.tree import MarkedDict, MarkedList, ProblemCollector, with_marks
 from dray.compose.session import LoadSession
@@ -60,7 +61,8 @@ def expand_service_syntax(session: LoadSession, service: MarkedDict, name: str) 
     for key in ("secrets", "configs"):
         _expand_string_items(service, key, _expand_file_mount, path, problems)
     _expand_string_items(service, "devices", parse_device, path, problems)
-    _expand_string_items(service, "volumes", parse_volume, path, problems)
+    for below, owner in list_mount_owners(service):
+        _expand_string_items(owner, "volumes", parse_volume, (*path, *below), problems)
     _expand_ports(session, service, path, problems)
     develop = service.get("develop")
     watches = develop.get("watch") if isinstance(develop, MarkedDict) else None
@@ -251,7 +253,7 @@ def fill_defaults(tree: MarkedDict) -> None:
             if isinstance(port, MarkedDict):
                 port.setdefault("protocol", "tcp")
                 port.setdefault("mode", "ingress")
-        for volume in service.get("volumes") or ():
+        for volume in list_mounts(service):
             bind = volume.get("bind") if isinstance(volume, MarkedDict) else None
             if bind is not None:
                 bind.setdefault("create_host_path", True)

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from dray.addresses import is_ip
 from dray.compose.canonical.contents import get_option
+from dray.compose.mount_owners import list_mount_owners
 from dray.compose.parse.tree import MarkedDict, ProblemCollector, mark_at
 from dray.compose.schema.structure import did_you_mean
 from dray.compose.types import KeyPath, Position, Problem, format_key_path
@@ -81,9 +82,10 @@ def _check_service_entries(service: MarkedDict, path: KeyPath, problems: Problem
             problems.add(service.get_mark("ports"), where, f"{port} is not a port")
         if isinstance(port, MarkedDict) and "target" not in port:
             _report_missing_target(port, (*path, "ports", index), problems)
-    for index, volume in enumerate(service.get("volumes") or ()):
-        if isinstance(volume, MarkedDict) and not volume.get("target"):
-            _report_missing_target(volume, (*path, "volumes", index), problems)
+    for below, owner in list_mount_owners(service):
+        for index, volume in enumerate(owner.get("volumes") or ()):
+            if isinstance(volume, MarkedDict) and not volume.get("target"):
+                _report_missing_target(volume, (*path, *below, "volumes", index), problems)
     develop = service.get("develop") or {}
     for index, watch in enumerate(develop.get("watch") or ()):
         if watch.get("path") == "":
@@ -215,10 +217,11 @@ class _ReferenceChecker:
         self._check_file_references(service, "configs", "config", path)
         self._check_file_references(service, "secrets", "secret", path)
         volumes = self._config.get("volumes") or {}
-        for index, mount in enumerate(service.get("volumes") or ()):
-            source = mount.get("source")
-            if mount["type"] == "volume" and source and source not in volumes:
-                self._report_undefined((*path, "volumes", index), "volume", source, volumes)
+        for below, owner in list_mount_owners(service):
+            for index, mount in enumerate(owner.get("volumes") or ()):
+                source, where = mount.get("source"), (*path, *below, "volumes", index)
+                if mount["type"] == "volume" and source and source not in volumes:
+                    self._report_undefined(where, "volume", source, volumes)
         for key, dependency in (service.get("depends_on") or {}).items():
             is_optional = key in self._disabled_services and not dependency["required"]
             if key not in self._services and not is_optional:

@@ -6,8 +6,10 @@ import posixpath
 from typing import Any, Final
 
 from dray.compose.canonical.short_syntax import is_windows_path
+from dray.compose.mount_owners import list_mount_owners
 from dray.compose.parse.tree import MarkedDict, MarkedList
 from dray.compose.session import LoadSession
+from dray.compose.types import KeyPath
 
 _REMOTE_CONTEXT_PREFIXES: Final = (
     "https://",
@@ -67,7 +69,7 @@ def resolve_service_paths(
     session: LoadSession, service: MarkedDict, name: str, directory: str
 ) -> None:
     """Make the paths of one service absolute, in place."""
-    home, problems = session.home, session.problems
+    home = session.home
     build = service.get("build")
     if isinstance(build, MarkedDict):
         _resolve_build_paths(build, directory, home)
@@ -86,7 +88,14 @@ def resolve_service_paths(
     extends = service.get("extends")
     if isinstance(extends, MarkedDict) and isinstance(extends.get("file"), str):
         extends["file"] = make_absolute(extends["file"], directory, home)
-    volumes = service.get("volumes")
+    for below, owner in list_mount_owners(service):
+        _resolve_bind_sources(session, owner.get("volumes"), ("services", name, *below), directory)
+
+
+def _resolve_bind_sources(
+    session: LoadSession, volumes: object, owner_path: KeyPath, directory: str
+) -> None:
+    home, problems = session.home, session.problems
     for index, volume in enumerate(volumes if isinstance(volumes, MarkedList) else ()):
         if not isinstance(volume, MarkedDict) or volume.get("type") != "bind":
             continue
@@ -96,7 +105,7 @@ def resolve_service_paths(
             if volume["source"] != source or session.is_below_user_directory(source):
                 session.local_sources.add(volume["source"])
         elif source is None:
-            path = ("services", name, "volumes", index)
+            path = (*owner_path, "volumes", index)
             if problems.is_rejected_or_incomplete((*path, "source")):
                 problems.reject(path)
             else:

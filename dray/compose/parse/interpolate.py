@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from dray.compose.parse.scalars import parse_plain_scalar
 from dray.compose.parse.tree import MarkedDict, MarkedList, ProblemCollector, SourceMark
 from dray.compose.types import KeyPath
 lazy from dray.compose.schema.keys import walk_types
@@ -176,6 +177,12 @@ def parse_integer(text: str) -> int | None:
     return None
 
 
+def _parse_mask(text: str) -> int | None:
+    """Return the integer that a string is in YAML, where a leading 0 means octal, or None."""
+    value = parse_plain_scalar(text)
+    return value if type(value) is int else None
+
+
 def parse_float(text: str) -> float | None:
     """Return the finite number that a string is in decimal, or None."""
     return (
@@ -185,6 +192,7 @@ def parse_float(text: str) -> float | None:
 
 _PARSERS_AND_TYPE_NAMES: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
     "integer": (parse_integer, "an integer"),
+    "mask": (_parse_mask, "a mask such as 027"),
     "float": (parse_float, "a number"),
     "boolean": (parse_boolean, "true or false"),
 }

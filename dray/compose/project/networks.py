@@ -46,6 +46,7 @@ def convert_attachments(service: ConfigCursor) -> tuple[NetworkAttachment, ...]:
 def _convert_attachment(name: str, cursor: ConfigCursor) -> NetworkAttachment:
     if not cursor.value:  # most attachments say no more than the name
         return NetworkAttachment(name)
+    has_service_name = cursor.child("use_service_name_alias").as_optional_bool()
     return NetworkAttachment(
         network=name,
         aliases=cursor.child("aliases").as_strings(),
@@ -57,6 +58,8 @@ def _convert_attachment(name: str, cursor: ConfigCursor) -> NetworkAttachment:
         gateway_priority=_parse_int32(cursor.child("gw_priority")),
         interface_name=cursor.child("interface_name").as_str(),
         driver_opts=cursor.child("driver_opts").as_string_map(),
+        # True is the default, so stating it must replace no container.
+        use_service_name_alias=None if has_service_name is not False else False,
     )
 
 

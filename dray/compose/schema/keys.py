@@ -118,19 +118,6 @@ _HOOK_FIELDS = {
     "environment": _ENV_VARIABLES,
 }
 _LIFECYCLE_HOOK = record(_HOOK_FIELDS, "command", always=("command",))
-_PRE_START_HOOK = record(
-    {
-        **_HOOK_FIELDS,
-        "image": _STRING,
-        "per_replica": mark_unsupported(
-            _BOOL,
-            "it runs once for the service, as in Docker Compose",
-            "remove it",
-            neutral=(False,),
-        ),
-    },
-    always=("command",),
-)
 
 _BUILD = union_of(
     _STRING,
@@ -330,6 +317,10 @@ _SERVICE_NETWORKS = union_of(
             record(
                 {
                     "aliases": _NAME_LIST,
+                    "use_service_name_alias": with_doc_note(
+                        replace(_OPTIONAL_BOOL, cast="boolean"),
+                        "other projects still resolve `web.shop`",
+                    ),
                     "interface_name": mark_ignored(_STRING, _SINGLE_INTERFACE_REASON),
                     "ipv4_address": with_doc_note(
                         _STRING, "reaches the container, whose own interface has another address"
@@ -417,6 +408,21 @@ _VOLUMES_OF_SERVICE = list_of(
     unique=True,
 )
 
+_PRE_START_HOOK = record(
+    {
+        **_HOOK_FIELDS,
+        "image": _STRING,
+        "volumes": _VOLUMES_OF_SERVICE,
+        "per_replica": mark_unsupported(
+            _BOOL,
+            "it runs once for the service, as in Docker Compose",
+            "remove it",
+            neutral=(False,),
+        ),
+    },
+    always=("command",),
+)
+
 _ENV_FILE = union_of(
     _STRING,
     list_of(
@@ -450,6 +456,7 @@ _TYPE_BY_KIND: Final[Mapping[ValueKind, ValueType]] = {
     "flag": _INTERPOLATED_BOOL,
     "optional flag": replace(_OPTIONAL_BOOL, cast="boolean"),
     "integer": _INTERPOLATED_INTEGER,
+    "mask": scalar("integer", "text", "null", form="integer", minimum=0, cast="mask", keep=True),
     "microseconds": _INTERPOLATED_INTEGER,
     "size": _BYTE_SIZE,
     "list": _UNIQUE_STRING_LIST,
@@ -586,6 +593,7 @@ _SERVICE_FIELDS = {
     "ulimits": map_of(
         replace(_ulimit_type(replace(_INTEGER, cast="integer")), cast="integer", merge="replace")
     ),
+    "umask": with_doc_note(_TYPE_BY_KIND["mask"], "needs Docker Engine 29.8"),
     "use_api_socket": with_doc_note(
         _STRICT_BOOL, "mounts `/var/run/docker.sock`, without your registry credentials"
     ),

@@ -9,7 +9,7 @@ from typing import Final, Literal, TypeAlias
 
 NAME_PATTERN: Final = r"[a-zA-Z0-9._-]+"
 
-CastType: TypeAlias = Literal["integer", "float", "boolean"]
+CastType: TypeAlias = Literal["integer", "mask", "float", "boolean"]
 MergeRule: TypeAlias = Literal[
     "replace",
     "concatenate",

@@ -33,6 +33,7 @@ from dray.node.core.gossiped_ports import pack_ports
 from dray.node.core.member_marks import is_member, make_member_alias, make_placeholder
 from dray.node.dns.core.hostnames import (
     HOSTNAME_NETWORK,
+    NO_SERVICE_NAME,
     TENANT_ALIAS,
     insert_wildcards,
     normalize_hostname,
@@ -214,7 +215,9 @@ def _build_dns_client(assigned: AssignedTasks, task: TaskAssignment) -> DnsClien
     )
     links = sorted((link.alias, ServiceKey(project, link.service)) for link in template.links)
     aliases = [alias for attachment in template.networks for alias in attachment.aliases]
-    own_names = service_short_names(task.slot.service).union(
+    is_unnamed = {item.use_service_name_alias for item in template.networks} == {False}
+    service_names = () if is_unnamed else service_short_names(task.slot.service)
+    own_names = frozenset(service_names).union(
         name.lower() for name in (*aliases, template.container_name) if name
     )
     return DnsClient(
@@ -267,6 +270,11 @@ def build_endpoint(
         for network, attachment in attached
         for alias in (*attachment.aliases, *container_names)
     }
+    aliases.update(
+        (network, NO_SERVICE_NAME)
+        for network, attachment in attached
+        if attachment.use_service_name_alias is False
+    )
     if attached and (hostname := _format_hostname_alias(task, entry, parts, state, node)):
         aliases.add((HOSTNAME_NETWORK, hostname))
     if entry.confinement is not None:

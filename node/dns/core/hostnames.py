@@ -14,6 +14,7 @@ from dray.model import Endpoint
 
 HOSTNAME_NETWORK: Final = ""
 TENANT_ALIAS: Final = (HOSTNAME_NETWORK, "!")  # marks the endpoints of a tenant's project
+NO_SERVICE_NAME: Final = "!"  # an alias that says that the service's name is not on its network
 _SLOT_WILDCARD: Final = "#"
 _TASK_WILDCARD: Final = "*"
 _HOSTNAME_PATTERN: Final = re.compile(r"[a-z0-9_.-]{1,253}")

@@ -15,7 +15,12 @@ from dray.names import dns_label, is_project_name
 from dray.node.core.endpoint_changes import DerivedSet, EndpointSlots, Slot
 from dray.node.core.member_marks import is_placeholder, owns_service_name, restore_address
 from dray.node.dns.core.feed import ServiceAddresses, ServiceUpdate
-from dray.node.dns.core.hostnames import HOSTNAME_NETWORK, TENANT_ALIAS, read_hostname
+from dray.node.dns.core.hostnames import (
+    HOSTNAME_NETWORK,
+    NO_SERVICE_NAME,
+    TENANT_ALIAS,
+    read_hostname,
+)
 from dray.node.dns.core.names import service_short_names
 
 _Term: TypeAlias = tuple[Literal["project", "network", "address"], str, str]
@@ -92,6 +97,11 @@ class ServiceEntry:
         return self._list_views()[1]
 
     @property
+    def named_networks(self) -> frozenset[str]:
+        """The networks on which its own name resolves."""
+        return self.networks - {net for net, alias in self.aliases if alias == NO_SERVICE_NAME}
+
+    @property
     def is_confined(self) -> bool:
         """Whether it belongs to a tenant's project."""
         return _TENANT in self._traits.items
@@ -153,7 +163,9 @@ class ServiceEntry:
     def _list_own_terms(self) -> Iterator[_Term]:
         project, service = self.key.project, self.key.service
         stems = map(tag_stem, (dns_label(service), f"{project}-{service.lower()}"))
-        for text in (*self.short_names, *stems):
+        for text in self.short_names:
+            yield from _list_name_terms(text, project, self.named_networks)
+        for text in stems:
             yield from _list_name_terms(text, project, self.networks)
         for network, alias in self.aliases:
             yield from _list_name_terms(alias, project, (network,))

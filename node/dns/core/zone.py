@@ -53,7 +53,7 @@ from dray.node.core.usable_endpoints import (
     select_endpoints,
 )
 from dray.node.dns.core.feed import DeltaEncoder, ServiceUpdate
-from dray.node.dns.core.hostnames import read_hostname
+from dray.node.dns.core.hostnames import NO_SERVICE_NAME, read_hostname
 from dray.node.dns.core.index import (
     ServiceEntry,
     ServiceIndex,
@@ -424,7 +424,9 @@ class Zone:
                 if linked is not None and _is_service_visible(linked, asker):
                     return [linked]
         entries = [
-            e for e in self._index.find_by_name(project, text) if _is_name_visible(e, text, asker)
+            entry
+            for entry in self._index.find_by_name(project, text)
+            if _is_name_visible(entry, text, asker) and not _is_name_withheld(entry, text, asker)
         ]
         if entries:
             return entries
@@ -631,6 +633,15 @@ def _is_name_visible(entry: ServiceEntry, text: str, asker: DnsClient) -> bool:
     if asker.networks is None:
         return True
     return any((network, text) in entry.aliases for network in asker.networks)
+
+
+def _is_name_withheld(entry: ServiceEntry, text: str, asker: DnsClient) -> bool:
+    """Return whether `use_service_name_alias` is off on every network shared with a client."""
+    shared = entry.networks.intersection(asker.networks or ())
+    return bool(shared) and all(
+        (network, NO_SERVICE_NAME) in entry.aliases and (network, text) not in entry.aliases
+        for network in shared
+    )
 
 
 def _select_endpoints(

@@ -59,6 +59,7 @@ from dray.node.runtime.docker.core.answers import (
 from dray.node.runtime.docker.core.create_request import (
     LABEL_CLUSTER_ID,
     LABEL_TASK_ID,
+    UMASK_API_MIN,
     JsonObject,
     build_create_body,
     list_required_volumes,
@@ -257,6 +258,8 @@ class DockerRuntime:
         request = await self._log_defaults.apply(request, self._acquire_start_slot)
         request = await resolve_host_gateway(self._client, request)
         api, limits = await self._client.get_api_version(), request.spec.limits
+        if request.spec.umask is not None:  # the engine drops it from a request of an older version
+            api = min(await self._client.fetch_latest_api_version(), UMASK_API_MIN)
         cpus = await self._get_cpu_count() if limits.cpu_millis is not None else 0
         prepared = build_create_body(
             request,
@@ -279,6 +282,7 @@ class DockerRuntime:
                     query=query,
                     body=dict(prepared.body),
                     blames_request=True,
+                    api=api,
                 )
         except EngineApiError as err:
             return await self._refine_platform_refusal(_to_refused(err), request.spec.image)

@@ -90,6 +90,7 @@ class EngineClient:
         query: Mapping[str, str] | None = None,
         body: JsonObject | None = None,
         blames_request: bool = False,
+        api: ApiVersion | None = None,
     ) -> Any:
         """Send a request and return the JSON of its response; None: the response has none.
 
@@ -99,6 +100,7 @@ class EngineClient:
             body: Sent as JSON.
             blames_request: A status >= 500 is a refusal too: the engine responds so when it cannot
                 create or start a container, whoever is to blame.
+            api: The version that the request was written for; None: the negotiated one.
 
         Raises:
             EngineApiError: The engine refused.
@@ -106,7 +108,7 @@ class EngineClient:
             Unavailable: It cannot be reached, or the client was closed.
             DeadlineExceeded: It did not respond in time.
         """
-        api = await self.get_api_version()
+        api = api or await self.get_api_version()
         try:
             return await self._call(
                 method, _build_request_target(api, path, query), body, blames_request
@@ -264,9 +266,13 @@ class EngineClient:
         versions: EngineJson = await self._call("GET", "/version")
         return versions
 
+    async def fetch_latest_api_version(self) -> ApiVersion:
+        """Return the engine's own API version, which may be past `API_VERSION_MAX`."""
+        return _parse_version((await self.fetch_version())["ApiVersion"])
+
     async def fetch_latest_info(self) -> EngineJson:
         """Return `/info` in the engine's own API version, with fields past `API_VERSION_MAX`."""
-        api = _parse_version((await self.fetch_version())["ApiVersion"])
+        api = await self.fetch_latest_api_version()
         info: EngineJson = await self._call("GET", _build_request_target(api, "/info", None))
         return info
 

@@ -244,6 +244,37 @@ pre-start-runs-once-for-all-replicas:
     - compose up --wait --scale web=2
     - compose ps -a --services
 
+pre-start-has-volumes-of-its-own:
+  compose:
+    services:
+      web:
+        <<: *idle
+        volumes: ["data:/data:ro"]
+        pre_start: [{command: [cp, /seed/rows, /data], volumes: ["data:/data", "./seed:/seed:ro"]}]
+    volumes: {data: }
+  files: {seed/rows: seeded}
+  steps:
+    - compose up -d --wait
+    - compose exec -T web sh -c 'cat /data/rows; ls /seed || touch /data/x'
+
+service-name-is-withheld-from-a-network:
+  compose:
+    services:
+      db: {<<: *idle, networks: {default: , shared: {use_service_name_alias: false, aliases: [store]}}}
+      near: *idle
+      far: {<<: *idle, networks: [shared]}
+    networks: {shared: }
+  steps:
+    - compose up -d --wait
+    - compose exec -T near ping -c1 db >/dev/null; echo $?
+    - for name in store db; do compose exec -T far ping -c1 $name >/dev/null; echo $?; done
+
+umask-needs-a-current-engine:
+  compose: {services: {web: {<<: *idle, umask: "${MASK:-027}"}}}
+  steps:
+    - compose config --format json | grep -o 'umask.*[0-9]'
+    - {do: "compose run --rm web true || echo refused", ignore: [containers]}
+
 cp-reaches-an-exited-replica:
   compose: {services: {web: {<<: *box, scale: 2, command: [sh, -c, "until test -e /go; do sleep 0.2; done"]}}}
   files: {a: copied}

@@ -86,6 +86,9 @@ compose-lists-images-processes-and-usage:
     - compose images --format json web | $PYTHON -c 'import json, sys; print(sorted(set(json.load(sys.stdin)[0]) - {"LastTagTime"}))'
     - compose top web | awk '{print $1, $2, $3, $NF}'
     - compose stats --no-stream -a --no-trunc web | head -1 | tr -s ' '; compose stats --no-stream --format '{{.Name}} {{.PIDs}}' web
+    - compose stats --no-stream --aggregate --format json | $PYTHON -c 'import json, sys; (row,) = json.load(sys.stdin); print(list(row), row["Containers"], row["PIDs"])'
+    - compose stats --no-stream --all-projects | awk 'NR == 1 || $1 == ENVIRON["PROJECT"] {print $1, $2, $NF}'
+    - compose stats --aggregate web
     - compose volumes; compose volumes -q web; compose volumes --format '{{.Name}} {{.Scope}}' other
 
 compose-events-follow-the-containers:
@@ -161,6 +164,7 @@ compose-pushes-and-removes-images:
     - compose build --build-arg V=${PROJECT}1 >&2; compose push -q --include-deps; ./pushed
     - compose build --push --build-arg V=${PROJECT}2 >&2; ./pushed
     - TAG=unbuilt compose push; echo $?; TAG=unbuilt compose push --ignore-push-failures
+    - TAG=unbuilt compose push --ignore-missing
     - compose up -d >&2; compose down --rmi local; docker images -q $PROJECT-unnamed | wc -l; docker images -q $REGISTRY/$PROJECT:1 | wc -l
     - compose down --rmi all; docker images -q $REGISTRY/$PROJECT:1 | wc -l
     - compose build --ssh default=/no/such/key missing

@@ -148,6 +148,13 @@ run-with-a-changed-dependency:
     - compose run --rm app true
     - {do: VERSION=2 compose run --rm app true, differs: {run-keeps-other-deployment: [containers]}}
 
+run-keeps-a-stopped-dependency:
+  compose: *stack
+  steps:
+    - compose up -d --wait db; compose stop db
+    - VERSION=2 compose run --rm --no-recreate app true
+    - compose exec -T db sh -c 'echo $VERSION'
+
 run-waits-for-conditions:
   compose:
     services:

@@ -10,6 +10,7 @@ from dray.cluster.simple_keys import SIMPLE_KEYS, SimpleKey
 from dray.compose.project.reader import ConfigCursor
 
 _SIGNAL_PATTERN: Final = re.compile(r"(SIG)?[A-Z][A-Z0-9+-]{1,15}|[1-9][0-9]?")
+_UMASK_MAX: Final = 0o777
 _MICROSECONDS_PER_S: Final = 1_000_000
 
 
@@ -40,6 +41,8 @@ def _convert_value(cursor: ConfigCursor, key: SimpleKey) -> object:
                 if key.bounds
                 else cursor.as_optional_int()
             )
+        case "mask":
+            return _parse_bounded_integer(cursor, 0, _UMASK_MAX)
         case "microseconds":
             return _parse_microseconds(cursor)
         case "size":

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.compose.project.containers.container import convert_environment
+from dray.compose.project.containers.mounts import convert_mounts
 from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     GLOBAL_KINDS,
@@ -121,6 +122,7 @@ def _build_container(step: ConfigCursor, base: ContainerSpec) -> ContainerSpec:
         variable.name: variable
         for variable in (*base.environment, *convert_environment(step.child("environment")))
     }
+    mounts = {mount.target: mount for mount in (*base.mounts, *convert_mounts(step))}
     return ContainerSpec(
         base.image if is_same_image else ImageOptions(reference, base.image.platform),
         command=step.child("command").as_optional_strings(),
@@ -128,7 +130,7 @@ def _build_container(step: ConfigCursor, base: ContainerSpec) -> ContainerSpec:
         user=step.child("user").as_str() or (base.user if is_same_image else ""),
         working_dir=step.child("working_dir").as_str()
         or (base.working_dir if is_same_image else ""),
-        mounts=base.mounts,
+        mounts=tuple(mounts.values()),
         configs=base.configs,
         secrets=base.secrets,
         healthcheck=Healthcheck(HealthcheckKind.DISABLED),

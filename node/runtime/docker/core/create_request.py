@@ -51,6 +51,7 @@ ANNOTATIONS_API_MIN: Final[ApiVersion] = (1, 43)
 API_VERSION_1_44: Final[ApiVersion] = (1, 44)
 VOLUME_SUBPATH_API_MIN: Final[ApiVersion] = (1, 45)
 IMAGE_MOUNT_API_MIN: Final[ApiVersion] = (1, 48)
+UMASK_API_MIN: Final[ApiVersion] = (1, 56)
 
 LABEL_CLUSTER_ID: Final = "dray.cluster-id"
 LABEL_TASK_ID: Final = "dray.task-id"
@@ -489,6 +490,8 @@ def list_unsupported_settings(request: ContainerRequest, api: ApiVersion) -> Ite
         yield f"the label {label} is reserved for dray"
     if spec.annotations and api < ANNOTATIONS_API_MIN:
         yield _describe_old_api("annotations", ANNOTATIONS_API_MIN, api)
+    if spec.umask is not None and api < UMASK_API_MIN:
+        yield _describe_old_api("umask", UMASK_API_MIN, api)
     if any("=" in device.source for device in spec.devices) and api < API_VERSION_1_44:
         yield _describe_old_api("a CDI device", API_VERSION_1_44, api)
     written = {target for _, target in request.files}

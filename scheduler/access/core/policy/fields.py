@@ -180,7 +180,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.RestartPolicy: _classify("condition delay_s attempts_max window_s"),
     model.Link: _classify("service alias"),
     model.NetworkAttachment: _classify(
-        "network aliases priority gateway_priority interface_name",
+        "network aliases priority gateway_priority interface_name use_service_name_alias",
         ipv4_address=_ADDRESS,
         ipv6_address=_ADDRESS,
         link_local_ips=_ADDRESS,
@@ -200,7 +200,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.ContainerSpec: _classify(
         "image entrypoint command environment user group_add working_dir hostname domainname init "
         "tty stdin_open stop_signal stop_grace_s configs secrets devices healthcheck post_start "
-        "pre_stop logging dns dns_search dns_opt extra_hosts security limits placeholders",
+        "pre_stop logging dns dns_search dns_opt extra_hosts security limits placeholders umask",
         labels=_LABELS,
         annotations=_require_names("annotations", "annotation"),  # they configure the OCI runtime
         mounts=_judge_with("volumes", values.judge_mounts),

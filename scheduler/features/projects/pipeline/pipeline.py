@@ -401,7 +401,8 @@ class _Plan:
     async def _write_dependencies(self, project: ProjectSpec) -> Deployed:
         """Write what a one-off run needs. With other files, deployed services stay as they are."""
         name, source, deployed = self._submission.run, self._submission.source, self._deployed
-        may_update = not (source and describe_source_change("", self._source, source))
+        has_other_files = bool(source and describe_source_change("", self._source, source))
+        may_update = not (has_other_files or self._submission.no_recreate)
         needed = {spec.name: spec for spec in project.services if spec.name != name}
         held = await self._hold_dependencies(project) if may_update else ()
         plan = plan_run(project, name, deployed, may_update=may_update, held=held)

@@ -37,9 +37,10 @@ SHOP, GUEST = an_asker("shop", "edge"), an_asker("blog", "edge")
 FIRST, SECOND, VIP = "10.192.0.1", "10.192.0.2", "10.224.0.1"
 
 
-def assign(count=2, *, internal=False, service=WEB, **changes):
+def assign(count=2, *, internal=False, service=WEB, is_named=None, **changes):
     """Return the assignment and the states of replicas on the network `edge`; one is healthy."""
-    entry = an_entry(networks=(NetworkAttachment("front", aliases=("WWW",)),), **changes)
+    attachment = NetworkAttachment("front", aliases=("WWW",), use_service_name_alias=is_named)
+    entry = an_entry(networks=(attachment,), **changes)
     slots = range(1, count + 1)
     tasks = tuple(
         replace(a_task(n), slot=replace(a_task(n).slot, service=service.service)) for n in slots
@@ -160,3 +161,15 @@ def test_external_names_get_servfail_on_an_internal_network():
     """A query could carry data out of them."""
     client = list_dns_clients(*assign(internal=True))[FIRST]
     assert publish().ask("example.com", "A", client).rcode() == dns.rcode.SERVFAIL
+
+
+def test_a_service_can_withhold_its_name_from_a_network():
+    """Its aliases, its containers' names and the names with its project still resolve."""
+    world = publish(is_named=False)
+    assert world.addresses("web", SHOP) == world.addresses("web", GUEST) == []
+    assert world.addresses("www", SHOP) == world.addresses("www", GUEST) == [VIP]
+    assert world.addresses("shop-web-1", SHOP) == [FIRST]
+    assert world.addresses("web.shop.dray.internal", GUEST) == [VIP]
+    assert {client.own_names for client in list_dns_clients(*assign(is_named=False)).values()} == {
+        frozenset({"www"})
+    }

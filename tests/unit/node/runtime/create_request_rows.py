@@ -152,6 +152,8 @@ ROWS = (
     spec("init", False, "HostConfig.Init", False),
     spec("tty", True, "Tty", True),
     spec("stdin_open", True, "OpenStdin", True),
+    spec("umask", 0, "HostConfig.Umask", 0, (1, 56)),
+    spec("umask", 0o27, "", "umask needs Docker Engine API 1.56"),
     spec("stop_signal", "SIGINT", "StopSignal", "SIGINT"),
     spec("stop_grace_s", 2.5, "StopTimeout", 3),
     Row("mounts.kind", {"mounts": (Mount(VOLUME, "", "/d"),)}, ("Volumes",), {"/d": {}}),

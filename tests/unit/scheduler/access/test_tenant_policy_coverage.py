@@ -52,6 +52,9 @@ MORE_SAMPLES = {
             "network_mode": {"network_mode": "host"},
             "platform": {"platform": "linux/amd64"},
             "scale": {"scale": 2},
+            "pre_start[].volumes": {
+                "pre_start": [{"volumes": [{"type": "bind", "source": "/a", "target": "/a"}]}]
+            },
             "pull_policy": {"pull_policy": "never"},
             "pull_refresh_after": {"pull_policy": "refresh", "pull_refresh_after": "1h"},
             "ports[].app_protocol": {"ports": [{"target": 80, "app_protocol": "http"}]},
@@ -104,6 +107,7 @@ ITEM_BY_KEY = {
     "use_api_socket": "docker_socket",
     "ports": "port",
     "services.*.volumes": "host_path",
+    "pre_start??.volumes*": "host_path",
     **{f"volumes??.{key}": "host_path" for key in ("source", "target", "read_only")},
     "volumes??.bind*": "host_path",
     "volumes??.bind": "mount_option",

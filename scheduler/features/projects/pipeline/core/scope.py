@@ -52,6 +52,7 @@ def find_scope(project: ProjectSpec, submission: Submission, deployed: ProjectSp
         scaled = set(submission.scaled_services)
         replicas = {spec.name: spec.scale for spec in project.services if spec.name in scaled}
         kept = frozenset(spec.name for spec in before) - list_scaled_up(before, replicas)
+        kept -= {submission.run}  # a run always has the file's definition
     others = tuple(spec for spec in before if spec.name not in affected)
     recreates_all = submission.force_recreate and recreated == selected
     return Scope(orphans, others, recreated, recreates_all, kept)

@@ -172,6 +172,10 @@ SERVICE: Final[dict[str, _Case]] = {
         {"networks": {"front": None}},
         {"networks": {"front": {"aliases": ["www"]}}},
     ),
+    "networks.*.use_service_name_alias": (
+        {"networks": {"front": None}},
+        {"networks": {"front": {"use_service_name_alias": False}}},
+    ),
     "container_name": ({}, {"container_name": "mine"}),
     "expose": ({}, {"expose": ["80"]}),
     "networks.*.mac_address": (

@@ -56,6 +56,7 @@ TOLD: Final[dict[str, Any]] = {
     "tmpfs": ["/run"],
     "tty": True,
     "ulimits": {"nproc": 5},
+    "umask": 0o27,
     "user": "5",
     "userns_mode": "host",
     "uts": "host",

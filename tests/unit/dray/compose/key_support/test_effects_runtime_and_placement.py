@@ -33,7 +33,7 @@ from tests.support.builders import (
 from tests.support.compose_configs import a_config, project_of
 from tests.unit.dray.compose.key_support.runtime_samples import NESTED, TOLD
 
-_API: Final = (1, 48)  # an engine that knows everything that can be said
+_API: Final = (1, 56)  # an engine that knows everything that can be said
 
 
 def _spec(service: dict[str, Any], **top: object) -> ServiceSpec:

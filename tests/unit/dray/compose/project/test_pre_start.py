@@ -113,3 +113,18 @@ def test_an_error_that_steps_inherit_is_reported_once() -> None:
         each.path for each in (*result.load_errors, *result.unsupported_keys, *result.deploy_errors)
     ]
     assert sorted(found) == ["services.web.environment.A", "services.web.pre_start[1]"]
+
+
+def test_a_steps_volumes_replace_the_services_at_the_same_target():
+    """The service keeps its own."""
+    shared = {"type": "bind", "source": "/a", "target": "/a"}
+    own = [shared, {"type": "bind", "source": "/seed", "target": "/seed"}]
+    found = services(
+        volumes=[{**shared, "read_only": True}], pre_start=[{"command": ["cp"], "volumes": own}]
+    )
+    mounts = {name: spec.task.container.mounts for name, spec in found.items()}
+    assert [(m.target, m.read_only) for m in mounts["web"]] == [("/a", True)]
+    assert [(m.target, m.read_only) for m in mounts["web-pre-start-1"]] == [
+        ("/a", False),
+        ("/seed", False),
+    ]
