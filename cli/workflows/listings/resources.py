@@ -174,8 +174,6 @@ def _format_stats(
         rows, headings = resources.add_projects(containers, rows), resources.ALL_STATS_HEADINGS
     else:
         return format_rows(rows, args.template, resources.STATS_TABLE, resources.STATS_HEADINGS)
-    if args.template == "json":  # unlike Docker's, these lists are one array
-        return [dump_json(rows)]
     table = "\t".join(f"{{{{.{key}}}}}" for key in headings)
     return format_rows(rows, args.template, table, headings)
 

@@ -86,7 +86,7 @@ compose-lists-images-processes-and-usage:
     - compose images --format json web | $PYTHON -c 'import json, sys; print(sorted(set(json.load(sys.stdin)[0]) - {"LastTagTime"}))'
     - compose top web | awk '{print $1, $2, $3, $NF}'
     - compose stats --no-stream -a --no-trunc web | head -1 | tr -s ' '; compose stats --no-stream --format '{{.Name}} {{.PIDs}}' web
-    - compose stats --no-stream --aggregate --format json | $PYTHON -c 'import json, sys; (row,) = json.load(sys.stdin); print(list(row), row["Containers"], row["PIDs"])'
+    - compose stats --no-stream --aggregate --format json | $PYTHON -c 'import json, sys; row = json.load(sys.stdin); print(sorted(row), row["Containers"], row["PIDs"])'
     - compose stats --no-stream --all-projects | awk 'NR == 1 || $1 == ENVIRON["PROJECT"] {print $1, $2, $NF}'
     - compose stats --aggregate web
     - compose volumes; compose volumes -q web; compose volumes --format '{{.Name}} {{.Scope}}' other
