@@ -264,7 +264,9 @@ class HostPaths:
 
     async def _keep_sealed(self, record: HostPathRecord) -> None:
         """Keep a retired path unreadable for as long as users leave its note."""
-        if record.has_compose_files:  # users deploy from it
+        others = (other.real_path for other in self._records.values() if other != record)
+        # Users deploy from the first kind. A seal inside another path would count as its disk.
+        if record.has_compose_files or any(is_within(record.real_path, path) for path in others):
             return
         if await _call(seals.is_sealed, record.real_path):
             if not await _call(os.path.lexists, host_files.locate_seal_note(record)):
