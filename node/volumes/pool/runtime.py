@@ -23,6 +23,7 @@ from dray.node.runtime.docker.core.moved_volumes import LABEL_MOVED, is_marker
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.storage import open_volume
 from dray.node.runtime.interface import (
+    HIDDEN_VOLUME_PREFIX,
     RefusalKind,
     Refused,
     Runtime,
@@ -135,10 +136,13 @@ class PoolRuntime(DockerRuntime):
         setup = await self.read_setup(container_id) if self.pool.is_open else None
         if setup is None or setup.is_running:
             return {}
+        # The engine does not mount a volume that a container only refers to.
+        hidden = {m.source for m in setup.spec.mounts if m.target.startswith(HIDDEN_VOLUME_PREFIX)}
         return {
             name: path
             for name, path in setup.mount_points.items()
-            if is_engine_path(name, path)
+            if name not in hidden
+            and is_engine_path(name, path)
             and self._engine_volumes.is_pooled(await self.find_volume(name))
         }
 

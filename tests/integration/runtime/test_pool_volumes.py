@@ -8,6 +8,7 @@ import os
 import sys
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -17,6 +18,7 @@ from dray.node.commands.cleanup import release_pool
 from dray.node.features.volumes.backups.context import JobContext, ScratchDirectories
 from dray.node.features.volumes.backups.save import back_up_volumes
 from dray.node.runtime.interface import Refused
+from dray.node.volumes.local.directories import _refer_to_volume
 from dray.node.volumes.pool import btrfs, conversion
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.views import TransferProgress, VolumeTarget
@@ -274,3 +276,18 @@ async def test_list_unreadable_names_a_pooled_volume_whose_subvolume_is_missing(
         assert not await node.runtime.list_unreadable(volumes)
         await node.pool.discard(node.pool.get_subvolume("shop_db"))
         assert await node.runtime.list_unreadable(volumes) == {"shop_db"}
+
+
+async def test_a_container_that_only_refers_to_a_pooled_volume_runs(
+    rig: DockerRig, tmp_path: Path
+) -> None:
+    """Before Docker 26, a single file is bound by its path, and the engine mounts no volume."""
+    async with open_node(tmp_path, rig) as node:
+        await node.create()
+        request = rig.request(
+            Program(("sleep", "60"), FakeProgram()), mounts=_refer_to_volume("shop_db", 0)
+        )
+        # The engine's paths are in another mount namespace, where the node's mount is visible.
+        with mock.patch("dray.node.volumes.pool.runtime.is_read_only_mount", return_value=True):
+            container_id = await running(node.runtime, request)
+        assert (await node.runtime.read_setup(container_id)).is_running
