@@ -257,13 +257,6 @@ ls-has-relative-paths:
   reason: a project can be deployed from any checkout, on any computer
   says: ""
 
-reload-sees-the-copy:
-  scope: commands
-  compose: "after an edit of a file that is mounted by itself, `kill -s HUP` reloads the new content"
-  dray: sends the signal and fails, because the containers have a copy; use `restart` or `up`
-  reason: a revision names the contents of its read-only files
-  says: keep their copy of
-
 
 # --- names, and what a container sees ---
 
@@ -326,6 +319,6 @@ file-mode-is-not-copied:
 
 local-files-are-copied:
   compose: mounts a local file, so containers see an edit at once
-  dray: "[sends it](../guides/local-directories.md#which-paths-are-local) with each `up`, unless it is a node's own directory. A read-only mount becomes a copy, and an edit replaces the containers. A writable one usually becomes a volume, so what containers write stays in the cluster"
+  dray: "[sends it](../guides/local-directories.md#which-paths-are-local) with each `up`, unless it is a node's own. A read-only mount, or the configuration file of several replicas, becomes a copy, and an edit replaces the containers. A writable one usually becomes a volume, so what containers write stays in the cluster"
   reason: other nodes do not have the file
-  says: an edit needs another
+  says: copied to the containers

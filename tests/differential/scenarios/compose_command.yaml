@@ -276,4 +276,4 @@ compose-reload-needs-the-edited-file:
   files: {site.conf: one}
   steps:
     - compose up -d; compose kill -s HUP web
-    - {do: echo two >site.conf; compose kill -s HUP web, differs: {reload-sees-the-copy: [exit]}}
+    - echo two >site.conf; compose kill -s HUP web

@@ -40,9 +40,17 @@ local-file-is-edited:
   files: {site.conf: "old\n"}
   steps:
     - compose up --wait
+    - echo new >site.conf; compose exec -T web cat /site.conf
+    - compose up --wait
+    - compose exec -T web cat /site.conf
+
+writable-file-of-replicas-is-edited:
+  compose: {services: {web: {<<: *idle, scale: 2, volumes: ["./site.conf:/site.conf"]}}}
+  files: {site.conf: "old\n"}
+  steps:
+    - compose up --wait
     - {do: echo new >site.conf; compose exec -T web cat /site.conf, differs: {local-files-are-copied: [stdout]}}
     - {do: compose up --wait, differs: {local-files-are-copied: [containers]}}
-    - compose exec -T web cat /site.conf
 
 changed-inline-config-and-secret:
   compose:
