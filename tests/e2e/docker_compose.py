@@ -43,7 +43,7 @@ class ComposeProject:
         ).stdout
 
     def list_states(self) -> dict[str, tuple[str, str]]:
-        """Return the state and the restart policy of each service's container."""
+        """Return the state and the restart policy of each container that Compose has created."""
         label = "label=com.docker.compose.oneoff=False"
         ids = self.host.exec(["docker", "ps", "-aqf", label]).stdout.split()
         details = json.loads(self.host.exec(["docker", "inspect", *ids]).stdout) if ids else ()
@@ -54,4 +54,5 @@ class ComposeProject:
             )
             for container in details
             if (labels := container["Config"]["Labels"])["com.docker.compose.project"] == self.name
+            if "dray.project" not in labels
         }

@@ -15,6 +15,7 @@ from dray.cli.parser.compose_syntax import parse_compose_words
 from dray.cli.views.compose.formats import Row, dump_json
 from dray.cli.views.compose.resources import tabulate_projects
 from dray.cluster.compose_names import resolve_source_file
+from dray.errors import DrayError
 from dray.machine.compose_plugin import ImportedProject
 from dray.utils.memory_files import open_memory_file
 from dray.utils.programs import run_program
@@ -79,9 +80,9 @@ def _start_listing(
     try:
         os.dup2(output.fileno(), sys.stdout.fileno())
         status = run_dray(project, ["-p", project.name, "ls", *flags])
-    except Exception as error:  # noqa: BLE001 - a child must not return into its parent's code
+    except (DrayError, OSError) as error:
         sys.stderr.write(f"dray: cannot list {project.name}: {error}\n")
-    finally:
+    finally:  # a child must not return into its parent's code
         os._exit(status)
 
 

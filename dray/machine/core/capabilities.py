@@ -226,7 +226,7 @@ _ROWS: Final = (
         Capability(name, (Use.IF_PRESENT,))
         for name in (
             *("choom", "etcdctl", "etcdutl", "firewall-cmd", "journalctl", "nvidia-smi"),
-            *("setpriv", "systemctl", "systemd-run", "ufw"),
+            *("dpkg-divert", "setpriv", "systemctl", "systemd-run", "ufw"),
         )
     ),
 )
