@@ -129,6 +129,20 @@ async def test_a_node_that_has_missed_a_pull_brings_no_old_image_back(world):
 
 
 @in_world
+async def test_a_failover_that_gives_a_node_its_first_tag_undoes_no_pull(world):
+    """The task there has fetched the deployed image, while the pulled one still waited."""
+    old = world.publish(TAG, "old")
+    placement = {"placement": {"constraints": ["node.hostname==n1"]}}
+    await world.write(web={**PULLED, "deploy": placement})
+    await world.up()
+    world.publish(TAG, "new")
+    assert await world.run("pull") == 0
+    world.pull(world.nodes[2], f"{TAG}@{old}")
+    world.work_on(2)
+    assert (list_tags(world), await world.up()) == (["new", "old"], ["new"])
+
+
+@in_world
 async def test_a_shared_tag_moves_only_by_a_pull_on_its_node(world):
     """The other project then gets the image with its next `up` there, as under Compose."""
     await deploy(world, "one", on=1)

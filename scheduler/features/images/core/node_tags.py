@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from dray.images import full_name, names_registry
-from dray.scheduler.commands.core.image_table import ImageTable, get_tag
+from dray.scheduler.commands.core.image_table import ImageTable, get_digest, get_tag, read_image
 from dray.scheduler.features.images.core.findings import QUERIED_NODES_MAX, Findings
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageInfo, SeenTag, Takeover
@@ -76,17 +76,19 @@ class NodeTags:
         seen, chosen_unix_s = self._seen.get(self._own_node), self._find_choice_unix_s()
         if seen is not None and seen.content:
             return self._has_moved(seen, own)
-        if is_foreign:  # a node that lacks a tag gets it with the first image that dray pulls there
+        # A node that lacks a tag gets it with the first image that dray pulls there.
+        deployed = filter(None, map(read_image, self._table.list_followers(self._tag)))
+        if is_foreign or any(get_digest(image) in own.digests for image in deployed):
             return False
+        is_known = not set(self._table.list_known_digests(self._tag)).isdisjoint(own.digests)
+        if seen is not None:
+            return not is_known and self._has_moved(seen, own)
         if own.tag_age_s is not None and 0 <= own.tag_age_s < self._now_unix_s - chosen_unix_s:
             return True
-        if not set(self._table.list_known_digests(self._tag)).isdisjoint(own.digests):
-            return False
-        if seen is not None:
-            return self._has_moved(seen, own)
         # An import keeps the images that run, whereas Compose's next `up` would take the tag.
-        is_imported_here = takeover is not None and takeover.node == self._own_node
-        return bool(takeover and is_imported_here and chosen_unix_s <= takeover.started_unix_s)
+        if takeover is None or takeover.node != self._own_node:
+            return False
+        return not is_known and chosen_unix_s <= takeover.started_unix_s
 
     def is_removed_by_user(self) -> bool:
         """Return whether the command's node has lost the tag after `down`, to get a new image.
