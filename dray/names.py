@@ -24,6 +24,8 @@ SchedulerId = NewType("SchedulerId", str)
 RequestId = NewType("RequestId", str)
 
 DOCKER_NETWORK: Final = "dray"  # of each engine: the one network that tasks are attached to
+GUEST_DRIVER: Final = "dray"  # of the Docker networks through which plain containers join
+GUEST_PROJECT: Final = "dray-guests"  # under which gossip publishes those containers
 DNS_LABEL_LENGTH_MAX: Final = 63  # RFC 1035, section 2.3.4
 ID_BYTES: Final = 16  # 128 bits, so random ids do not collide
 ID_LENGTH: Final = 26  # ceil(128 / 5) base-32 characters

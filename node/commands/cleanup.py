@@ -168,6 +168,7 @@ async def clean_up(
                 f"{pool.directory} may hold volumes of a cluster that this host has no record of",
                 hint="unmount it, move it elsewhere, and run the command again",
             )
+        await networks.remove_guest_networks()
         await networks.remove()
         await asyncio.to_thread(stop_fence, installation.run_dir)
         await asyncio.to_thread(kill_previous_server, installation.run_dir / "names")

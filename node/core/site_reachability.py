@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dray.cluster.ingress import PROXY
 from dray.model import FactView
+from dray.names import GUEST_PROJECT
 from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint, has_ready_endpoint
 
 
@@ -17,7 +18,8 @@ def has_lost_all_sites(view: FactView) -> bool:
     is_any_lost = False
     for service in view.services():
         endpoints = view.endpoints(service)
-        if service == PROXY or not (has_proxies or any(item.endpoint.ports for item in endpoints)):
+        is_site = has_proxies or any(item.endpoint.ports for item in endpoints)
+        if service == PROXY or service.project == GUEST_PROJECT or not is_site:
             continue
         if has_ready_endpoint(endpoints):
             return False

@@ -10,6 +10,8 @@
 - A server that forwards to this node is detected by a random probe name (`is_loop_probe`) and
   skipped.
 - If all servers fail, a recently expired response is served; otherwise SERVFAIL.
+- A plain container's queries go to Docker's resolver in its network namespace, which knows its
+  other networks and its own name servers. They are not cached: containers change addresses.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ from dray.addresses import HostPort
 from dray.clock import Clock
 from dray.node.dns.core.config import UPSTREAM_TIMEOUT_S
 from dray.node.dns.core.names import ZONE_LABELS, Labels
+from dray.node.dns.core.resolv_conf import DNS_PORT, DOCKER_RESOLVER, DOCKER_RESOLVER_CLIENT
 from dray.node.dns.core.upstream import (
     RejectionReason,
     UpstreamCache,
@@ -42,6 +45,7 @@ from dray.node.dns.core.upstream import (
     validate_response,
 )
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query
+from dray.node.system.netns import enter_netns
 from dray.node.system.signals import cancel_and_discard
 
 NEXT_SERVER_DELAY_S: Final = 0.4  # after which the next server is asked as well
@@ -119,6 +123,7 @@ class Forwarder:
         clock: Clock,
         rng: random.Random,
         deadline_s: float = UPSTREAM_TIMEOUT_S,
+        netns: str = "",
     ) -> None:
         """Forward nothing until `set_servers`.
 
@@ -126,17 +131,23 @@ class Forwarder:
             group: Runs what is under way; when it ends, so does that.
             rng: Draws ids, from a source that others cannot guess.
             deadline_s: How long a question may wait, over all servers.
+            netns: The path of a network namespace, to ask Docker's resolver there instead.
         """
+        self._netns = netns
         self._timeout_s = deadline_s
         self._task_group = group
         self._clock = clock
         self._rng = rng
-        self._servers: list[_UpstreamServer] = []
+        self._servers = [_UpstreamServer(HostPort(DOCKER_RESOLVER, DNS_PORT))] if netns else []
         self._pending = _PendingQueries()
         self._cache = UpstreamCache()
         self._rotation_counter = itertools.count()
         self._servers_by_probe_token: dict[str, _UpstreamServer] = {}
         self.counts = _ForwarderCounters()
+
+    def copy_into(self, netns: str) -> Forwarder:
+        """Return a forwarder that asks Docker's resolver in a network namespace."""
+        return Forwarder(self._task_group, self._clock, self._rng, self._timeout_s, netns)
 
     # ---- servers
 
@@ -217,7 +228,7 @@ class Forwarder:
         response = await self._query_upstreams(
             question, TIMEOUT_WITH_STALE_S if stale is not None else self._timeout_s
         )
-        if response is not None:
+        if response is not None and not self._netns:
             self._cache.put(question, response, self._clock.monotonic_s())
         if response is None or response.is_failure:
             self.counts.failed += 1
@@ -311,7 +322,7 @@ class Forwarder:
         self, address: HostPort, question: UpstreamQuestion, message_id: int, data: bytes
     ) -> UpstreamResponse | RejectionReason:
         loop = asyncio.get_running_loop()
-        with _open_socket(address, socket.SOCK_DGRAM) as sock:
+        with _open_socket(address, socket.SOCK_DGRAM, self._netns) as sock:
             await loop.sock_connect(sock, (address.host, address.port))
             await loop.sock_sendall(sock, data)
             for _ in range(MISMATCHED_RESPONSES_MAX):
@@ -326,7 +337,7 @@ class Forwarder:
         self, address: HostPort, question: UpstreamQuestion, message_id: int, data: bytes
     ) -> UpstreamResponse | RejectionReason:
         loop = asyncio.get_running_loop()
-        with _open_socket(address, socket.SOCK_STREAM) as sock:
+        with _open_socket(address, socket.SOCK_STREAM, self._netns) as sock:
             await loop.sock_connect(sock, (address.host, address.port))
             await send_message(sock, data)
             answer = await receive_message(sock, TCP_BYTES_MAX)
@@ -340,9 +351,13 @@ def _is_retransmission(waiter: PendingQuery, other: PendingQuery) -> bool:
 
 
 @contextlib.contextmanager
-def _open_socket(address: HostPort, kind: socket.SocketKind) -> Iterator[socket.socket]:
+def _open_socket(address: HostPort, kind: socket.SocketKind, netns: str) -> Iterator[socket.socket]:
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    with socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC) as opened:
+    with enter_netns(netns) if netns else contextlib.nullcontext():
+        opened = socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+    with opened:
+        if netns:
+            opened.bind((DOCKER_RESOLVER_CLIENT, 0))
         yield opened
 
 

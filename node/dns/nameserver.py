@@ -94,6 +94,7 @@ class DnsServer:
         self.zone = Zone(config.zone)
         self.counts = ServerCounts()
         self.forwarder: Forwarder | None = None
+        self._forwarders_by_netns: dict[str, Forwarder] = {}
         self._cache = ResponseCache()
         self._rate_limiter = ClientRateLimiter(rate_per_s=config.rates[0], burst=config.rates[1])
         self._client_cidrs = [ipaddress.ip_network(text) for text in config.client_ranges if text]
@@ -167,6 +168,8 @@ class DnsServer:
         for address, asker in clients.items():
             shared = replace(asker, replica=None)
             self._configured_clients[address] = interned.setdefault(shared, shared)
+        for netns in self._forwarders_by_netns.keys() - {c.resolver_netns for c in interned}:
+            del self._forwarders_by_netns[netns]
         self._refresh_clients()
 
     def set_upstreams(self, servers: tuple[HostPort, ...]) -> None:
@@ -215,6 +218,7 @@ class DnsServer:
                     self._cache.drop_short_lived()
         finally:
             self.forwarder = self._loop = None
+            self._forwarders_by_netns.clear()
             self._prefetch_queue.clear()
             for udp_socket in self._sockets.udp:
                 loop.remove_reader(udp_socket)
@@ -233,8 +237,9 @@ class DnsServer:
             task.cancel()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_TIMEOUT_S):
-                while self._tcp_connection_counts or (
-                    self.forwarder and self.forwarder.has_pending_queries
+                while self._tcp_connection_counts or any(
+                    forwarder and forwarder.has_pending_queries
+                    for forwarder in (self.forwarder, *self._forwarders_by_netns.values())
                 ):
                     await self._clock.sleep(DRAIN_POLL_INTERVAL_S)
 
@@ -337,8 +342,7 @@ class DnsServer:
 
         result = self.resolve(data, source[0], None)
         if isinstance(result, PendingQuery):
-            assert self.forwarder is not None, "sockets are read while it runs"
-            self.forwarder.submit(
+            self._get_forwarder(source[0]).submit(
                 PendingQuery(result.client_address, result.query, result.size_bytes_max, reply)
             )
         elif result is not None:
@@ -388,17 +392,25 @@ class DnsServer:
         result = self.resolve(data, client, TCP_BYTES_MAX)
         if not isinstance(result, PendingQuery):
             return result
-        assert self.forwarder is not None, "connections are served while it runs"
         answered: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
         def reply(answer: bytes) -> None:
             if not answered.done():
                 answered.set_result(answer)
 
-        self.forwarder.submit(PendingQuery(client, result.query, result.size_bytes_max, reply))
+        pending = PendingQuery(client, result.query, result.size_bytes_max, reply)
+        self._get_forwarder(client).submit(pending)
         return await answered
 
     # ---- both
+
+    def _get_forwarder(self, client: str) -> Forwarder:
+        """Return the forwarder for the queries from an address."""
+        assert self.forwarder is not None, "queries are read while it runs"
+        netns = self._configured_clients.get(client, HOST_CLIENT).resolver_netns
+        if netns and netns not in self._forwarders_by_netns:
+            self._forwarders_by_netns[netns] = self.forwarder.copy_into(netns)
+        return self._forwarders_by_netns.get(netns, self.forwarder)
 
     def resolve(
         self, data: bytes, client: str, size_bytes_max: int | None
@@ -436,8 +448,7 @@ class DnsServer:
         result = resolve(query, self.zone, replica or asker, self.rng, limit)
         if isinstance(result, ForwardDecision):
             self.counts.forwarded += 1
-            assert self.forwarder is not None, "queries are read while it runs"
-            cached = self.forwarder.get_cached_response(query, limit)
+            cached = self._get_forwarder(client).get_cached_response(query, limit)
             if cached is None:
                 return PendingQuery(client, query, limit, _discard_response)
             result = EncodedResponse(

@@ -105,6 +105,8 @@ class NodeDns:
         self._services_sent = ChangeSignal()
         self._previous_server: PreviousServer | None = None
         self._handover_done = asyncio.Event()
+        self._tasks: Mapping[str, DnsClient] = {}
+        self._guests: Mapping[str, DnsClient] = {}
         self._clients: dict[str, DnsClient] = {}
         self._faults: dict[str, Fault] = {}
         self._counts = ServerCounts()
@@ -127,8 +129,18 @@ class NodeDns:
         Args:
             clients: By IPv4 and IPv6 address; all that there are.
         """
-        assert len(clients) <= CLIENTS_MAX, f"more than {CLIENTS_MAX} clients"
-        self._clients = dict(clients)
+        self._tasks = clients
+        self._send_clients()
+
+    def set_guests(self, clients: Mapping[str, DnsClient]) -> None:
+        """Set which plain container has which address, before it starts."""
+        if clients != self._guests:
+            self._guests = clients
+            self._send_clients()
+
+    def _send_clients(self) -> None:
+        self._clients = {**self._guests, **self._tasks}
+        assert len(self._clients) <= CLIENTS_MAX, f"more than {CLIENTS_MAX} clients"
         if self._server_writer is not None:
             self._server_writer.write(encode_frame(Kind.CLIENTS, self._clients))
 

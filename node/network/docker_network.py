@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.errors import FailedPrecondition
-from dray.names import DOCKER_NETWORK
+from dray.names import DOCKER_NETWORK, GUEST_DRIVER
 from dray.node.network.core.observed import DockerNetwork
+from dray.node.network.driver_socket import serve_driver
 from dray.node.runtime.docker.client import EngineApiError, EngineClient
 from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.core.create_request import JsonObject
@@ -125,6 +126,29 @@ class DockerNetworkClient:
             if error.status != 404:
                 raise _make_engine_error("remove", error) from error
 
+    async def remove_guest_networks(self) -> None:
+        """Remove the networks through which plain containers join those of projects.
+
+        The engine asks the driver first, so this serves it in place of the daemon.
+
+        Raises:
+            DrayError: A container runs on one of them, or the engine failed.
+        """
+        listed = await self._client.call("GET", "/networks")
+        paths = [f"/networks/{entry['Id']}" for entry in listed if entry["Driver"] == GUEST_DRIVER]
+        if not paths:
+            return
+        async with serve_driver(_agree):
+            for path in paths:
+                try:
+                    await self._client.call("DELETE", path, blames_request=True)
+                except EngineApiError as error:
+                    if error.status != 404:
+                        raise FailedPrecondition(
+                            to_single_line(error.message),
+                            hint="stop or disconnect the containers on that network",
+                        ) from error
+
     async def list_veth_indexes(self) -> frozenset[int]:
         """Return the interface indexes of the host side of the containers' veth pairs.
 
@@ -147,6 +171,11 @@ class DockerNetworkClient:
     async def close(self) -> None:
         """Close the connection to the engine."""
         self._client.close()
+
+
+async def _agree(call: str, _: Any) -> dict[str, Any]:
+    """Respond as a driver that has nothing left to undo."""
+    return {"Err": "this host is leaving its cluster"} if call.startswith("Create") else {}
 
 
 def _read_veth_peer_index(pid: int) -> int:

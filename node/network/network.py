@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -30,11 +31,12 @@ from dray.model import (
     ProjectParts,
     PublishedPort,
     PublishMode,
+    ServiceKey,
     SlotKey,
     TaskAssignment,
     TaskTemplate,
 )
-from dray.names import TaskId
+from dray.names import GUEST_PROJECT, TaskId
 from dray.node.core.running_requests import TcpConnection
 from dray.node.interfaces import (
     AttachRefused,
@@ -51,6 +53,7 @@ from dray.node.network.core.check_triggers import (
 )
 from dray.node.network.core.ipv6_plan import wants_ipv6
 from dray.node.network.core.observed import (
+    GUEST_VETH_PREFIX,
     ObservedNetwork,
     find_detached_container_veths,
     find_unbridged_veths,
@@ -65,7 +68,8 @@ from dray.node.network.core.plan import (
 )
 from dray.node.network.core.steps import RepairStepKind
 from dray.node.network.core.table.handover import HANDOVER_MAX_S
-from dray.node.network.core.table.ruleset import TUNNEL_NAME
+from dray.node.network.core.table.isolation import TaskFirewallInfo
+from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
 from dray.node.network.core.wireguard import get_interface_name, list_key_numbers
 from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.encryption import TunnelEncryption
@@ -147,6 +151,8 @@ class OverlayNetwork:
         self._wanted_config: NetworkConfig | None = None
         self._config: NetworkConfig | None = None
         self._is_ready = False  # a check has succeeded since the node got its subnet
+        self.was_ready = asyncio.Event()
+        self._bridge: tuple[int, int] | None = None  # its index and MTU at the last clean check
         self._repair_lock = asyncio.Lock()
         self._repair_count = 0  # checks that found a problem
         # Time that checks slept for starting containers; not work.
@@ -174,6 +180,7 @@ class OverlayNetwork:
                 raise
             self._faults.replace_faults("repair", ())
             self._is_ready = True
+            self.was_ready.set()
             await self._ipv6_connector.retry(self._task_addresses.tasks)
 
     async def _adopt_config(self, config: NetworkConfig) -> None:
@@ -242,6 +249,8 @@ class OverlayNetwork:
             raise CommandFailed(f"{repair_plan.steps[0].problem}, and repairing it did not help")
         if repair_plan.transient_problems:
             raise Unavailable("; ".join(repair_plan.transient_problems))
+        if observed.docker_network is not None:
+            self._bridge = (observed.links[BRIDGE_NAME].index, observed.docker_network.mtu)
         await self._table_writer.write()
 
     async def _apply_plan(self, config: NetworkConfig, repair_plan: RepairPlan) -> None:
@@ -296,7 +305,10 @@ class OverlayNetwork:
             await self._clock.sleep(BRIDGE_JOIN_TIMEOUT_S)
             self._bridge_join_wait_total_s += BRIDGE_JOIN_TIMEOUT_S
             if await self._host_worker.run(kernel.is_any_still_unbridged, unbridged):
-                return await self._docker_networks.list_veth_indexes()
+                guests = (link for link in unbridged if link.name.startswith(GUEST_VETH_PREFIX))
+                return {link.index for link in guests}.union(
+                    await self._docker_networks.list_veth_indexes()
+                )
         return ()
 
     async def supports_return_path(self) -> bool:
@@ -453,6 +465,37 @@ class OverlayNetwork:
         return await self._task_addresses.attach(
             task, template, parts, ports, range6 if has_ipv6 else ""
         )
+
+    async def ensure_bridge(self) -> int:
+        """Return the containers' MTU, once the bridge works: a prune may just have removed it.
+
+        Raises:
+            DrayError: It could not be repaired.
+        """
+        with contextlib.suppress(OSError):  # there is no bridge
+            if self._bridge and self._bridge[0] == socket.if_nametoindex(BRIDGE_NAME):
+                return self._bridge[1]
+        await self._ensure_wanted_config()
+        if self._bridge is None:
+            raise Unavailable("the node's network is not ready yet")
+        return self._bridge[1]
+
+    def get_address_layout(self) -> AddressLayout:
+        """Return the addresses of the node and the cluster; call it once `was_ready`."""
+        assert self._config is not None
+        return build_address_layout(self._config)
+
+    async def attach_guest(
+        self, task_id: TaskId, service: ServiceKey, networks: tuple[str, ...], mac_address: str
+    ) -> TaskFirewallInfo:
+        """Admit a plain container; see `TaskAddressManager.attach_guest`."""
+        return await self._task_addresses.attach_guest(task_id, service, networks, mac_address)
+
+    async def release_guests(self, kept: Collection[TaskId]) -> None:
+        """Give back the addresses of all other plain containers."""
+        for task_id, task in tuple(self._task_addresses.tasks.items()):
+            if task.service.project == GUEST_PROJECT and task_id not in kept:
+                await self._task_addresses.release(task_id)
 
     async def connect_ipv6(self, task_id: TaskId, pid: int) -> None:
         """Add its IPv6 address to a running container; see `NodeNetwork.connect_ipv6`."""

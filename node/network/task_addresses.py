@@ -11,7 +11,7 @@ from pathlib import Path
 from dray.clock import Clock
 from dray.cluster.ipv6 import map_to_ipv6
 from dray.cluster.port_ranges import expand_short_ranges
-from dray.errors import DrayError
+from dray.errors import DrayError, Unavailable
 from dray.model import (
     ProjectParts,
     PublishedPort,
@@ -37,7 +37,11 @@ from dray.node.network.core.ipam import (
     gateway_address_of,
     reserve_addresses,
 )
-from dray.node.network.core.table.isolation import build_task_firewall_info
+from dray.node.network.core.table.isolation import (
+    TaskFirewallInfo,
+    build_task_firewall_info,
+    derive_mac_address,
+)
 from dray.node.network.core.table.load_balancing import NFT_PROTOCOL_NAMES, NodePort
 from dray.node.network.linux.port_claims import PortClaim, PortClaims
 from dray.node.network.table_writer import TableWriter
@@ -166,6 +170,28 @@ class TaskAddressManager:
             nameserver=gateway_address_of(self.subnet) if resolv_conf else "",
         )
         return TaskNetworkAttachment(network, local.address, local.address6)
+
+    async def attach_guest(
+        self, task_id: TaskId, service: ServiceKey, networks: tuple[str, ...], mac_address: str
+    ) -> TaskFirewallInfo:
+        """Take an address for a plain container, or change its networks.
+
+        It leaves the cluster through an interface of Docker's, never through the bridge.
+
+        Raises:
+            DrayError: No address is free, or it could not be written; `release` it.
+        """
+        assert self._attachments is not None
+        outcome = allocate_address(self._attachments.address_pool, task_id, self._clock.unix_s())
+        if isinstance(outcome, NoFreeAddress):
+            raise Unavailable(outcome.message)
+        mac_address = mac_address or derive_mac_address(outcome.address)
+        local = TaskFirewallInfo(outcome.address, mac_address, networks, allows_egress=False)
+        attached = AttachedTask(service, local)
+        self._attachments = Attachments(outcome.pool, {**self.tasks, task_id: attached})
+        await self._file_writer.run_and_wait()
+        await self._table_writer.set_task(task_id, attached)
+        return local
 
     async def adopt(self, task_id: TaskId, address: str) -> None:
         """Take the address that a running container holds; see `NodeNetwork.adopt_addresses`."""

@@ -20,6 +20,8 @@ from dray.addresses import HostPort, is_ip
 from dray.node.dns.core.names import ZONE_NAME
 
 DNS_PORT: Final = 53
+DOCKER_RESOLVER: Final = "127.0.0.11"  # in the network namespace of each container
+DOCKER_RESOLVER_CLIENT: Final = "127.0.0.12"  # the node's queries from here are not redirected
 NAMESERVERS_MAX: Final = 3  # that C libraries read
 OPTIONS_MAX: Final = 32
 SEARCH_BYTES_MAX: Final = 250  # musl reads 256 of the line

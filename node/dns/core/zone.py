@@ -119,6 +119,7 @@ class DnsClient:
         own_names: The names and aliases of its service, in lower case.
         sees_starting_peers: It has no health check, and finds replicas of its service that do not
             listen yet: they may need each other first.
+        resolver_netns: A plain container's network namespace, where Docker resolves other names.
     """
 
     project: str = ""
@@ -131,6 +132,7 @@ class DnsClient:
     own_names: frozenset[str] = frozenset()
     replica: Replica | None = None
     sees_starting_peers: bool = False
+    resolver_netns: str = ""
 
 
 HOST_CLIENT: Final = DnsClient()

@@ -14,6 +14,7 @@ from dray.errors import PeerMisbehaved
 _Json: TypeAlias = "Mapping[str, object]"
 _NFT_CHAIN_PATTERN: Final = re.compile(r"^\tchain (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
 _NFT_ELEMENTS_PATTERN: Final = re.compile(r"elements = \{(.*?)\}", re.DOTALL)
+GUEST_VETH_PREFIX: Final = "vethg"  # of plain containers; Docker's own names go on in hex
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,14 +10,19 @@ from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_
 from dray.node.runtime.docker.core.answers import EngineJson
 
 
-async def reconnect_network(client: EngineClient, container: EngineJson) -> bool:
-    """Give a container the new network, with its old addresses; return whether that was done."""
-    name = container["HostConfig"]["NetworkMode"]
+async def reconnect_network(client: EngineClient, container: EngineJson, name: str = "") -> bool:
+    """Give a container the new network, with its old settings; return whether that was done.
+
+    Args:
+        name: Of the network; empty: the container's first one.
+    """
+    name = name or container["HostConfig"]["NetworkMode"]
     endpoint = (container["NetworkSettings"].get("Networks") or {}).get(name)
     if endpoint is None:
         return False
     path = f"/networks/{quote_path_segment(name)}"
-    settings = {key: endpoint[key] for key in ("IPAMConfig", "MacAddress") if endpoint.get(key)}
+    kept = ("IPAMConfig", "MacAddress", "Aliases", "Links")
+    settings = {key: endpoint[key] for key in kept if endpoint.get(key)}
     try:
         if (await client.call("GET", path))["Id"] == endpoint.get("NetworkID"):
             return False

@@ -16,6 +16,7 @@ from dray.access.identity import LOGIN_HINT, Identity, IdentityKind
 from dray.cluster.docker_sockets import Access
 from dray.cluster.ingress import PROXY
 from dray.errors import PermissionDenied
+from dray.names import GUEST_PROJECT
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 from dray.views import Role, User
 
@@ -70,8 +71,11 @@ RIGHTS_BY_ROLE: Final[Mapping[Role, frozenset[Right]]] = {
 """The rights of each role. Deployers and tenants may change only their own projects."""
 
 # Never a tenant's, even if a pattern matches: the proxies have every project's traffic and keys,
-# `docker service create` puts everybody's services into one project, and NAME.node names a node.
-_RESERVED_PROJECTS: Final = frozenset({PROXY.project, STANDALONE_SERVICES_PROJECT, "node"})
+# `docker service create` puts everybody's services into one project, NAME.node names a node, and
+# plain containers look names up among the guests first.
+_RESERVED_PROJECTS: Final = frozenset(
+    {PROXY.project, STANDALONE_SERVICES_PROJECT, "node", GUEST_PROJECT}
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -199,6 +199,7 @@ class Endpoint:
             "GET /images/json": list(self.images.values()),
             "GET /system/df": {},
             "GET container/stats": {},
+            "GET /networks": [],
             "GET network": {"Id": "n", "Containers": {}},
             "GET exec/json": {"Running": False, "ExitCode": 0},
             "GET distribution/json": {"Descriptor": {"digest": f"sha256:{_hash('')}"}},

@@ -96,6 +96,7 @@ COMMANDS = {
     "POST container/stop": lambda node, key: node.compose.stop(key, 1.0),
     "POST container/update": lambda node, key: node.compose.set_restart_policy(key, "no"),
     "POST container/rename": lambda node, key: node.compose.rename(key, "blog"),
+    "GET /networks": lambda node, _: node.network.remove_guest_networks(),
     "GET network": lambda node, _: node.network.inspect_network(),
     "POST /networks/create": lambda node, _: node.network.create(NETWORK),
     "DELETE network": lambda node, _: node.network.remove(),

@@ -38,6 +38,7 @@ _SHAPE_BY_REQUEST: Final[dict[str, object]] = {
     "GET /volumes": {"Volumes": ([_VOLUME], _NULL)},
     "POST /volumes/create": _VOLUME,
     "GET volume": {**_VOLUME, "Mountpoint": str},
+    "GET /networks": [{"Id": str, "Name": str, "Driver": str}],
     "GET network": {"Id": str},
     "POST /build/prune": (dict, _NULL),
 }
