@@ -137,6 +137,11 @@ def _run_command(args: argparse.Namespace, context: Context) -> int:
     is_progress = not form and (is_background or verb in (*_PROGRESS_COMMANDS, "scale"))
     progress = io.StringIO() if settings.progress == "quiet" else context.err
     context = Context(settings, progress if is_progress else context.out, context.err)
+    if verb in ("exec", "logs", "ps"):
+        from dray.cli.workflows.takeover.local_commands import run_locally
+
+        if (status := run_locally(verb, args, context)) is not None:
+            return status
     return _find_function(verb)(args, context)
 
 

@@ -34,7 +34,8 @@ _OTHER_DOCKER_FLAGS: Final = ("-l", "--log-level", "--tlscacert", "--tlscert", "
 _DOCKER_SWITCHES: Final = ("-D", "--debug", "--tls", "--tlsverify", "--skip-hostname-check")
 _OTHER_COMPOSE_FLAGS: Final = ("--profile", "--ansi", "--progress", "--parallel")
 _STOPPING_VERBS: Final = ("down", "kill", "rm", "stop")
-_LOCAL_VERBS: Final = ("", "config", "convert", "help", "version")
+# These need no cluster, at least for the containers of this node.
+_LOCAL_VERBS: Final = ("", "config", "convert", "exec", "help", "logs", "ps", "version")
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -186,8 +187,10 @@ def _is_engine_of(project: ImportedProject, host: str) -> bool:
 def _run_dray(
     project: ImportedProject, command: Sequence[str], environment: Mapping[str, str]
 ) -> int:
-    """Run `dray compose` with the user's login for the project's cluster."""
+    """Run `dray compose` with a login for the project's cluster."""
     from dray.cli.__main__ import main as run_command
+    from dray.cli.workflows.takeover.plugin_login import choose_context, has_node_login
+    from dray.contexts.saved_context import NODE_CONTEXT
     from dray.machine.systemd_state import has_just_booted, is_shutting_down
 
     verb = next(iter(_parse_compose_flags(command).rest), "")
@@ -195,36 +198,18 @@ def _run_dray(
         # A unit's ExecStop means this host. It would stop the project on all others too.
         sys.stderr.write(f"dray: `{verb}` is skipped: a shutdown stops only this node's tasks\n")
         return 0
-    context = _find_context(project, environment)
-    if context is None and verb not in _LOCAL_VERBS:
-        sys.stderr.write(
-            f"dray: {project.name} was imported into a dray cluster, for which you have no login; "
-            "an admin runs `dray user add NAME`, which prints your `dray login` command\n"
-        )
+    context = choose_context(project, environment)
+    if verb == "ls" and context == NODE_CONTEXT and not has_node_login(project):
+        # The cluster would leave the project out, as if it were down.
+        sys.stderr.write(f"dray: cannot list {project.name}: you have no login for it\n")
         return 1
-    if context is not None and verb not in _LOCAL_VERBS and has_just_booted():
+    if verb not in _LOCAL_VERBS and has_just_booted():
         plugin_process.wait_for_node(project.node_id, context, environment)
     if verb in ("create", "up"):
         # The import has said which project is meant, also by a script that names other files.
         os.environ["COMPOSE_PROJECT_NAME"] = project.name  # noqa: TID251 - for the command's settings
     sys.argv = ["dray", *(("--context", context) if context else ()), "compose", *command]
     return run_command()
-
-
-def _find_context(project: ImportedProject, environment: Mapping[str, str]) -> str | None:
-    """Return the user's context of the project's cluster; empty: variables name a login."""
-    from dray.contexts.store import ContextStore, config_directory
-    from dray.errors import DrayError
-
-    if any(environment.get(name) for name in ("DRAY_CONTEXT", "DRAY_DEPLOY_KEY", "DRAY_TLS_KEY")):
-        return ""
-    contexts = ContextStore(config_directory(environment))
-    for name in filter(None, (contexts.current_name(), *contexts.list_names())):
-        with contextlib.suppress(DrayError):  # a damaged context is no login
-            cluster_id = contexts.read(name).cluster_id
-            if cluster_id == project.cluster_id or not (cluster_id and project.cluster_id):
-                return name
-    return None
 
 
 if __name__ == "__main__":

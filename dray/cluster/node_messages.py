@@ -560,6 +560,21 @@ Up: TypeAlias = (
 
 
 @dataclass(frozen=True, slots=True)
+class NodeLogin:
+    """The login that a node keeps for the users of its Docker socket.
+
+    Attributes:
+        user: The name of the login's user. Empty: the node has no login.
+        projects: The projects that the login may change.
+        valid_from_unix_s: Certificates that were issued before this time are rejected.
+    """
+
+    user: str = ""
+    projects: tuple[str, ...] = ()
+    valid_from_unix_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
 class NodeConfig:
     """What a node needs to know about itself and the cluster.
 
@@ -579,6 +594,7 @@ class NodeConfig:
         mesh_peers: The relays and, for a relay, the nodes with a mesh address. Empty: there is no
             such node.
         range6_cidr: The current `ClusterRecord.range6_cidr`. None: as in `Welcome.cluster`.
+        login: The login for the node's imported projects. None: the node keeps what it has.
     """
 
     record: NodeRecord
@@ -590,6 +606,7 @@ class NodeConfig:
     encryption: NetworkEncryption | None = None
     mesh_peers: tuple[MeshPeer, ...] = ()
     range6_cidr: str | None = None
+    login: NodeLogin | None = None
 
 
 @dataclass(frozen=True, slots=True)

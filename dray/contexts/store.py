@@ -66,7 +66,7 @@ class ContextStore:
             UsageError: There is none of this name, or its file is damaged.
         """
         if name == NODE_CONTEXT:
-            return _read_node_context()
+            return read_node_context()
         path = self._contexts_directory / name / _CONTEXT_FILE
         try:
             if not _CONTEXT_NAME_PATTERN.fullmatch(name):
@@ -202,7 +202,8 @@ def has_node_context() -> bool:
     return os.access(NODE_LOGIN_DIRECTORY / _CONTEXT_FILE, os.R_OK)
 
 
-def _read_node_context() -> SavedContext:
+def read_node_context() -> SavedContext:
+    """Return this node's login, or raise UsageError with the reason why the user has none."""
     path = NODE_LOGIN_DIRECTORY / _CONTEXT_FILE
     try:
         with path.open("rb") as file:

@@ -196,6 +196,8 @@ class Session:
         self.connection: LeaderConnection | None = None
         self.trusted_ca_ids: tuple[str, ...] = ()
         """Ids of the cluster's trusted CAs, the signing one first."""
+        self.login: node_messages.NodeLogin | None = None
+        """This node's login; None: no leader has said whether it has one."""
         self.clock_skew = ClockSkewEstimator()
         self.is_node_id_in_use = False
         """Whether the leader's last response was that another daemon has this node's id."""
@@ -432,7 +434,7 @@ class Session:
     ) -> None:
         """Save and apply the cluster and node configuration in the leader's Welcome."""
         config = _to_node_config(welcome.cluster, welcome.config)
-        self.trusted_ca_ids = welcome.config.authorities
+        self.trusted_ca_ids, self.login = welcome.config.authorities, welcome.config.login
         config = _inherit_gossip_seeds(config, self.config)
         await self._store_config(config)
         identity = replace(self.identity, cluster_id=cluster_id, epoch=epoch)
@@ -584,7 +586,7 @@ class Session:
     async def _on_config(self, message: node_messages.NodeConfig) -> None:
         assert self.config is not None
         config = _inherit_gossip_seeds(_to_node_config(self.config.cluster, message), self.config)
-        self.trusted_ca_ids = message.authorities
+        self.trusted_ca_ids, self.login = message.authorities, message.login
         await self._store_config(config)
         await self._parts.on_config(config)
 

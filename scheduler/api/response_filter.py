@@ -17,7 +17,7 @@ from google.protobuf.message import Message
 from dray.errors import DrayError
 from dray.images import full_name
 from dray.model import EventKind
-from dray.scheduler.access.core.permissions import Caller, may_change
+from dray.scheduler.access.core.permissions import Caller, may_change, sees_only_own_projects
 from dray.scheduler.access.core.visibility import TenantScope
 from dray.scheduler.application.rpc import Rpc
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -90,7 +90,7 @@ def filter_response(rpc: Rpc, response: Any, caller: Caller, snapshot: Snapshot)
     """
     _hide_password_hashes(response, caller)
     user = caller.user
-    if user is None or user.role is not Role.TENANT:
+    if user is None or not sees_only_own_projects(user):
         return
     scope = TenantScope(user, snapshot)
     if rpc.check_tenant is not None:
@@ -106,7 +106,7 @@ def filter_errors(caller: Caller, get_snapshot: Callable[[], Snapshot]) -> Itera
     try:
         yield
     except DrayError as error:
-        if caller.user is not None and caller.user.role is Role.TENANT:
+        if caller.user is not None and sees_only_own_projects(caller.user):
             with contextlib.suppress(DrayError):  # while the mirror resyncs, keep the call's error
                 scope = TenantScope(caller.user, get_snapshot())
                 error.message = scope.hide_service_names(error.message)
@@ -119,7 +119,7 @@ def _filter_message(message: Any, scope: TenantScope) -> None:
     type_name = message.DESCRIPTOR.name
     if type_name in _VERBATIM_TYPES:
         return
-    if type_name == "StorageAnswer":
+    if type_name == "StorageAnswer" and scope.hides_images:
         _hide_image_names(message.images, scope)
     elif type_name == "Fault":
         message.message = _HIDDEN_FAULT_MESSAGE

@@ -618,12 +618,14 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self, snapshot: Snapshot, records: Iterable[NodeRecord], removed: tuple[NodeId, ...] = ()
     ) -> Iterator[m.NodeConfig]:
         schedulers, authorities = _scheduler_addresses(snapshot), self._trusted_ca_ids(snapshot)
+        logins = _list_logins(snapshot)
         for record in records:
             yield m.NodeConfig(
                 *(record, snapshot.keyring, (), schedulers, removed, authorities),
                 encryption=snapshot.cluster.encryption,
                 mesh_peers=self._get_mesh_directory(snapshot).list_peers(record),
                 range6_cidr=snapshot.cluster.range6_cidr,
+                login=logins.get(record.node_id, m.NodeLogin()),
             )
 
     def _get_mesh_directory(self, snapshot: Snapshot) -> MeshDirectory:
@@ -788,7 +790,16 @@ def _has_same_node_config(one: Snapshot, other: Snapshot) -> bool:
         and one.keyring == other.keyring
         and one.cluster.encryption == other.cluster.encryption
         and one.cluster.range6_cidr == other.cluster.range6_cidr
+        and (one.users is other.users or _list_logins(one) == _list_logins(other))
     )
+
+
+def _list_logins(snapshot: Snapshot) -> dict[NodeId, m.NodeLogin]:
+    return {
+        user.node_id: m.NodeLogin(user.name, user.projects, user.valid_from_unix_s)
+        for user in snapshot.users.values()
+        if user.node_id
+    }
 
 
 def _grpc_status(error: DrayError) -> Any:

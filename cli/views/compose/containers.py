@@ -142,9 +142,8 @@ def build_ps_row(container: Container, now_s: float, *, is_truncated: bool) -> R
         for mount in mounts
     ]
     if is_truncated:
-        command = _shorten(command, _COMMAND_LENGTH_MAX)
-        sources = [_shorten(source, _MOUNT_LENGTH_MAX) for source in sources]
-    publishers = _list_publishers(spec) if container.state in _UP_STATES else []
+        command, sources = shorten_fields(command, sources)
+    publishers = list_publishers(spec) if container.state in _UP_STATES else []
     return {
         "Command": json.dumps(command, ensure_ascii=False),
         "CreatedAt": f"{created:%Y-%m-%d %H:%M:%S} +0000 UTC",
@@ -158,7 +157,7 @@ def build_ps_row(container: Container, now_s: float, *, is_truncated: bool) -> R
         "Name": container.name,
         "Names": container.name,
         "Networks": ",".join(f"{project}_{item.network}" for item in spec.task.networks),
-        "Ports": ", ".join(map(_format_publisher, publishers)),
+        "Ports": ", ".join(map(format_publisher, publishers)),
         "Project": project,
         "Publishers": publishers,
         "RunningFor": f"{format_duration(now_s - created_unix_s)} ago",
@@ -181,11 +180,17 @@ def _list_labels(container: Container) -> list[tuple[str, str]]:
     return [*labels, *((f"com.docker.compose.{key}", value) for key, value in own.items())]
 
 
+def shorten_fields(command: str, sources: Iterable[str]) -> tuple[str, list[str]]:
+    """Return a command and the sources of mounts as `ps` has them without `--no-trunc`."""
+    shortened = [_shorten(source, _MOUNT_LENGTH_MAX) for source in sources]
+    return _shorten(command, _COMMAND_LENGTH_MAX), shortened
+
+
 def _shorten(text: str, length_max: int) -> str:
     return text if len(text) <= length_max else f"{text[: length_max - 1]}…"
 
 
-def _list_publishers(spec: ServiceSpec) -> list[Row]:
+def list_publishers(spec: ServiceSpec) -> list[Row]:
     """Return the published ports, after the single ports that the file only exposes."""
     published: list[Row] = [
         {
@@ -206,7 +211,8 @@ def _list_publishers(spec: ServiceSpec) -> list[Row]:
     ] + published
 
 
-def _format_publisher(port: Mapping[str, str]) -> str:
+def format_publisher(port: Mapping[str, str]) -> str:
+    """Return a port as the table has it."""
     if not port["URL"]:
         return f"{port['TargetPort']}/{port['Protocol']}"
     host = f"[{port['URL']}]" if ":" in port["URL"] else port["URL"]

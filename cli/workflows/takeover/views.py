@@ -73,10 +73,7 @@ def describe_way_back(takeover: Takeover) -> list[str]:
         way_back += f". Until they can be saved, they hold their volumes: {takeover.problem}"
     if takeover.closing_reason:
         way_back = f"Compose's containers are not kept for a way back: {takeover.closing_reason}"
-    scripts = (
-        f"on {node}, `docker compose` now runs `dray compose` for {project}; each user who runs "
-        "it there, also from cron or systemd, needs a `dray login`"
-    )
+    scripts = f"on {node}, `docker compose` now runs `dray compose` for {project}"
     if not takeover.has_plugin:
         scripts = (
             f"use `dray compose` in place of `docker compose` for {project} on {node}, also in "

@@ -2271,6 +2271,38 @@ class IngressCertificate(_message.Message):
 Global___IngressCertificate: _TypeAlias = IngressCertificate  # noqa: Y015
 
 @_typing.final
+class NodeLogin(_message.Message):
+    """The login that a node keeps for the users of its Docker socket."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USER_FIELD_NUMBER: _builtins.int
+    PROJECTS_FIELD_NUMBER: _builtins.int
+    VALID_FROM_UNIX_S_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
+    """The name of the login's user. Empty: the node has no login."""
+    valid_from_unix_s: _builtins.float
+    """Certificates that were issued before this time are rejected."""
+    @_builtins.property
+    def projects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The projects that the login may change."""
+
+    def __init__(
+        self,
+        *,
+        user: _builtins.str = ...,
+        projects: _abc.Iterable[_builtins.str] | None = ...,
+        valid_from_unix_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["projects", b"projects", "user", b"user", "valid_from_unix_s", b"valid_from_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeLogin: _TypeAlias = NodeLogin  # noqa: Y015
+
+@_typing.final
 class NodeConfig(_message.Message):
     """What a node needs to know about itself and the cluster. Always sent complete; it replaces the
     previous one, and is persisted with mode 0600.
@@ -2288,6 +2320,7 @@ class NodeConfig(_message.Message):
     ENCRYPTION_FIELD_NUMBER: _builtins.int
     MESH_PEERS_FIELD_NUMBER: _builtins.int
     RANGE6_CIDR_FIELD_NUMBER: _builtins.int
+    LOGIN_FIELD_NUMBER: _builtins.int
     range6_cidr: _builtins.str
     """The current `ClusterRecord.range6_cidr`. Absent: as in `Welcome.cluster`."""
     @_builtins.property
@@ -2326,6 +2359,10 @@ class NodeConfig(_message.Message):
     def mesh_peers(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.MeshPeer]:
         """The relays and, for a relay, the nodes with a mesh address. Empty: there is no such node."""
 
+    @_builtins.property
+    def login(self) -> Global___NodeLogin:
+        """The login for the node's imported projects. Absent: the node keeps what it has."""
+
     def __init__(
         self,
         *,
@@ -2338,10 +2375,11 @@ class NodeConfig(_message.Message):
         encryption: _state_pb2.NetworkEncryption | None = ...,
         mesh_peers: _abc.Iterable[_state_pb2.MeshPeer] | None = ...,
         range6_cidr: _builtins.str | None = ...,
+        login: Global___NodeLogin | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr", "encryption", b"encryption", "range6_cidr", b"range6_cidr", "record", b"record"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr", "encryption", b"encryption", "login", b"login", "range6_cidr", b"range6_cidr", "record", b"record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr", "authorities", b"authorities", "encryption", b"encryption", "gossip_seeds", b"gossip_seeds", "keyring", b"keyring", "mesh_peers", b"mesh_peers", "range6_cidr", b"range6_cidr", "record", b"record", "removed_nodes", b"removed_nodes", "schedulers", b"schedulers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr", "authorities", b"authorities", "encryption", b"encryption", "gossip_seeds", b"gossip_seeds", "keyring", b"keyring", "login", b"login", "mesh_peers", b"mesh_peers", "range6_cidr", b"range6_cidr", "record", b"record", "removed_nodes", b"removed_nodes", "schedulers", b"schedulers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__range6_cidr: _TypeAlias = _typing.Literal["range6_cidr"]  # noqa: Y015
     _WhichOneofArgType__range6_cidr: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr"]  # noqa: Y015

@@ -1,4 +1,4 @@
-"""Renews the node's certificate, stops a clone, and rejoins when the cluster switches to mTLS."""
+"""Renews the node's certificates, stops a clone, and rejoins when the cluster switches to mTLS."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ from dray.node.certificate.renewal import CertificateRenewer, SchedulerCertifica
 from dray.node.daemon.host import Host
 from dray.node.daemon.node import FAULT_POLL_INTERVAL_S, Feature, Node
 from dray.node.features.identity.clones import CLONE_HINT, CloneDetector, HostRecord, describe_clone
+from dray.node.features.identity.login import keep_login
 from dray.node.session.channels import query_original_host
+from dray.node.system.signals import ChangeSignal
 from dray.utils.atomic_files import write_file
 from dray.utils.programs import run_program, start_program
 
@@ -32,10 +34,16 @@ _SYSTEMD_RUNTIME_DIRECTORY: Final = Path("/run/systemd/system")
 def declare_identity(node: Node) -> Feature:
     """Return what the feature contributes to the daemon."""
     loops: dict[str, Callable[[], Awaitable[None]]] = {"clones": partial(_stop_if_clone, node)}
+    config_changed = ChangeSignal()
     if (certificate := node.session.settings.certificate) is not None:
         loops["certificate"] = _make_renewer(node, certificate).run
+        loops["login"] = partial(keep_login, node, certificate, config_changed)
+
+    async def notify(_: NodeConfig) -> None:
+        config_changed.notify()
+
     start_join = partial(rejoin, run_dir=node.settings.run_dir, log=node.log)
-    return Feature(loops=loops, messages={Rejoin: start_join})
+    return Feature(loops=loops, messages={Rejoin: start_join}, apply_config=notify)
 
 
 def _make_renewer(node: Node, certificate: CertificateStore) -> CertificateRenewer:

@@ -98,6 +98,7 @@ async def _serve(
     relay: Relay,
     command: ComposeCommand,
 ) -> None:
+    from dray.machine.socket_access import describe_socket_users
     from dray.node.features.takeovers.handover import Handover
     from dray.node.features.takeovers.inspection import inspect_containers
     from dray.node.runtime.docker.compose import ComposeEngine
@@ -122,7 +123,10 @@ async def _serve(
                         await relay.send(ComposeReport(containers=(container,)))
                     projects = await engine.list_projects(command.project)
                     plugin = await asyncio.to_thread(_inspect_plugin)
-                    await relay.send(ComposeReport(projects, plugin=plugin))
+                    users = await asyncio.to_thread(
+                        describe_socket_users, node.settings.engine_socket
+                    )
+                    await relay.send(ComposeReport(projects, plugin=plugin, socket_users=users))
                 case ComposeAction.TAG:
                     for reference, image_id in command.image_tags:
                         await node.runtime.tag_image(image_id, reference)

@@ -58,6 +58,8 @@ class Rule(enum.Flag):
     """A node may call it on itself, by id: `dray leave` drains and removes it."""
     ANY_NODE = enum.auto()
     """Every node may call it."""
+    NODE_LOGIN = enum.auto()
+    """A node's login may call it, and its handler limits the call to the login's projects."""
 
 
 _EVERY_USER: Final = frozenset({Right.READ, Right.MEMBER, Right.SESSIONS})
@@ -140,6 +142,9 @@ def authorize(caller: Caller, needed: Right, rules: Rule, project: str, node: st
             )
         if caller.task_access.is_read_only:
             raise PermissionDenied("the task has mounted Docker's socket with `:ro`")
+    if user.node_id:
+        _authorize_node_login(user, needed, rules, project)
+        return
     if needed not in RIGHTS_BY_ROLE[user.role]:
         allowed_roles = ", ".join(
             role.name.lower() for role, rights in RIGHTS_BY_ROLE.items() if needed in rights
@@ -157,6 +162,17 @@ def authorize(caller: Caller, needed: Right, rules: Rule, project: str, node: st
         _authorize_project(user, needed, rules, project)
 
 
+def _authorize_node_login(user: User, needed: Right, rules: Rule, project: str) -> None:
+    """Admit the calls on a login's own projects, except those that would outlive it."""
+    if Rule.NODE_LOGIN in rules:
+        return
+    if needed not in (Right.READ, Right.DEPLOY, Right.MEMBER) or Rule.GRANTS_ACCESS in rules:
+        raise PermissionDenied(
+            f"the login {user.name} is only for {', '.join(user.projects)}", hint=LOGIN_HINT
+        )
+    _authorize_project(user, needed, rules, project)
+
+
 def _authorize_project(user: User, needed: Right, rules: Rule, project: str) -> None:
     """Refuse a project that is not the user's, in the same way whether or not it exists."""
     if needed is Right.DEPLOY:
@@ -166,9 +182,10 @@ def _authorize_project(user: User, needed: Right, rules: Rule, project: str) -> 
         verb = "see"
         is_allowed = not project or may_see(user, project)  # lists are filtered instead
     if not is_allowed:
+        adding = "; an admin adds an imported one with `dray import compose PROJECT --login`"
         raise PermissionDenied(
             f"{user.name} may not {verb} the project {project or 'of this task'}",
-            hint=f"only these: {', '.join(user.projects) or 'none'}",
+            hint=f"only these: {', '.join(user.projects) or 'none'}{adding * bool(user.node_id)}",
         )
 
 
@@ -183,7 +200,12 @@ def may_change(user: User, project: str) -> bool:
 
 def may_see(user: User, project: str) -> bool:
     """Return whether a user may learn anything about a project, including its name."""
-    return user.role is not Role.TENANT or may_change(user, project)
+    return not sees_only_own_projects(user) or may_change(user, project)
+
+
+def sees_only_own_projects(user: User) -> bool:
+    """Return whether a user is a tenant or a node's login."""
+    return user.role is Role.TENANT or bool(user.node_id)
 
 
 def matches_project_patterns(project: str, patterns: Sequence[str]) -> bool:

@@ -1,4 +1,4 @@
-"""Decides which of the cluster's objects a tenant may see."""
+"""Decides which of the cluster's objects a tenant, or a node's login, may see."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 from dray.access.identity import parse_user_name
 from dray.images import full_name
 from dray.model import EventKind, ServiceRecord
-from dray.scheduler.access.core.permissions import may_see
+from dray.scheduler.access.core.permissions import may_see, sees_only_own_projects
 from dray.scheduler.store.core.events import project_of_event
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
@@ -26,6 +26,11 @@ class TenantScope:
     def __init__(self, user: User, snapshot: Snapshot) -> None:
         self._user = user
         self._snapshot = snapshot
+
+    @property
+    def hides_images(self) -> bool:
+        """Whether images are private; the holders of a node's login can list them with Docker."""
+        return self._user.role is Role.TENANT
 
     def has_project(self, project: str) -> bool:
         """Return whether a project is the tenant's; an empty name is nobody's."""
@@ -70,6 +75,6 @@ class TenantScope:
 
 
 def find_tenant_scope(snapshot: Snapshot, caller_uri: str) -> TenantScope | None:
-    """Return the scope of the caller in a request header; None if it is no tenant."""
+    """Return the scope of the caller in a request header; None if it sees all projects."""
     user = snapshot.users.get(parse_user_name(caller_uri))
-    return TenantScope(user, snapshot) if user and user.role is Role.TENANT else None
+    return TenantScope(user, snapshot) if user and sees_only_own_projects(user) else None

@@ -16,8 +16,11 @@ from dray.access.identity import IdentityKind
 from dray.access.token import Token
 from dray.model import Availability
 from dray.names import id_bytes
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import takeover_key
+from dray.scheduler.store.interface import Put
 from dray.tls import client_channel
-from dray.views import Role, TokenKind, User
+from dray.views import Role, Takeover, TakeoverPhase, TokenKind, User
 from tests.contract.client.deploy_keys import CA, NOW_S, add_key, log_in, reload_trust
 from tests.contract.client.in_process_dashboard import create_link, enable_web, read_server_tls
 from tests.contract.client.raw_calls import RPCS, build_request, send_request
@@ -94,6 +97,11 @@ TABLE = {
     "ExchangeDeployKey": "key-before-login",
 }
 ALLOWED = {rpc: callers.split() for rpcs, callers in TABLE.items() for rpc in rpcs.split()}
+for _rpc, _callers in ALLOWED.items():  # a tenant's calls, but none that would outlive the login
+    _outlives = _rpc in ("RenewCertificate", "SetSync", "CreateWebLink", "RemoveWebSessions")
+    _callers += ["node-login"] * (
+        ("tenant" in _callers and not _outlives) or _rpc == "RemoveStorage"
+    )
 CSR = create_csr(generate_private_key())
 
 
@@ -107,6 +115,17 @@ async def add_node(made, root, number=1):
     """Return the same for a node."""
     remove = partial(root.remove_node, f"n{number}", force=True)
     return shown_by(CA, IdentityKind.NODE, node_id(number)), {}, {"node": remove}
+
+
+async def add_node_login(made, root):
+    """Return the same for a script on n1, where shop was imported."""
+    await made.write(
+        Put(takeover_key("shop"), encode(Takeover("shop", node_id(1), "n1", TakeoverPhase.CLOSED)))
+    )
+    await root.set_node_login("shop", is_granted=True)
+    _, _, by_node = await add_node(made, root)
+    by_user = {"user": partial(root.remove_user, "node:n1")}
+    return shown_by(CA, IdentityKind.USER, "node:n1"), {}, by_user | by_node
 
 
 async def add_task(made, root, role, name="all"):
@@ -157,6 +176,7 @@ CALLERS = {
     "other-tenant": (partial(add_user, role=Role.TENANT, project="bank"), "user"),
     "node": (add_node, "node"),
     "other-node": (partial(add_node, number=2), "node"),
+    "node-login": (add_node_login, "user node"),
     "admin-task": (partial(add_task, role=Role.ADMIN), "user node"),
     "deployer-task": (partial(add_task, role=Role.DEPLOYER), "user node"),
     "read-only-task": (partial(add_task, role=Role.ADMIN, name="ask"), "user node"),

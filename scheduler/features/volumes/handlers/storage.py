@@ -6,10 +6,12 @@ import dataclasses
 from collections.abc import AsyncIterator
 from typing import Any
 
+from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2
 from dray.cluster.relay_messages import OpenRelay
 from dray.convert import from_proto, to_proto
-from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.access.core.node_logins import NAME_PREFIX, limit_removal
+from dray.scheduler.access.core.permissions import Right, Rule
 from dray.scheduler.application.relayed import RelayHandlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.features.volumes.core.mounts import (
@@ -79,10 +81,11 @@ class StorageHandlers(RelayHandlers):
         volumes = list_recorded_volumes(snapshot, find_node(snapshot, node).node_id)
         yield self._build_header(), StorageAnswer(volumes=volumes)
 
-    @Rpc("RemoveStorage", Right.OPERATE, Routing.LEADER)
+    @Rpc("RemoveStorage", Right.OPERATE, Routing.LEADER, Rule.NODE_LOGIN)
     async def remove_storage(self, request: Any) -> AsyncIterator[Any]:
         """Have a node remove images and volumes, and stream what became of each."""
         removal = from_proto(request.removal, StorageRemoval, name="removal")
+        removal = await self._limit_to_caller(request, removal)
         relay_request = OpenRelay(remove_storage=removal)
         snapshot = self._states.current().snapshot
         for pin in snapshot.volume_pins.values():
@@ -94,6 +97,16 @@ class StorageHandlers(RelayHandlers):
             if done.name in removal.volumes and not done.problem:
                 await self._update_pins_for_removal(request.node, done.name, is_gone=True)
             yield to_proto(RemoveStorageResponse(header, done), cluster_pb2.RemoveStorageResponse)
+
+    async def _limit_to_caller(self, request: Any, removal: StorageRemoval) -> StorageRemoval:
+        """Return what the caller may remove: a node's login, only what is its projects'."""
+        snapshot, name = self._states.current().snapshot, parse_user_name(request.header.caller)
+        if not name.startswith(NAME_PREFIX):
+            return removal
+        query = OpenRelay(storage=StorageQuery())
+        listings = self._query_node(request.node, query, StorageAnswer)
+        volumes = [volume async for _, listing in listings for volume in listing.volumes]
+        return limit_removal(snapshot, name, removal, volumes)
 
     async def _update_pins_for_removal(self, node: str, name: str, *, is_gone: bool) -> None:
         """Update the pins of a volume that a user removes, so that its service can start afresh.

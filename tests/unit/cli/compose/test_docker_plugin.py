@@ -73,7 +73,7 @@ def test_compose_gets_other_projects_and_engines_with_their_arguments_and_input(
     refused = run(
         installed, "--log-level", "info", "compose", "up", DOCKER_HOST="unix:///run/engine.sock"
     )
-    assert (refused.returncode, refused.stdout, "`dray login`" in refused.stderr) == (1, "", True)
+    assert (refused.returncode, refused.stdout, "no login" in refused.stderr) == (1, "", True)
     assert run(installed, "compose", "-f", "-", "up", text="name: shop").returncode == 1
     piped = run(installed, "compose", "-f", "-", "up", text="name: wiki")
     assert piped.stdout == "real compose -f - up\nname: wiki"
