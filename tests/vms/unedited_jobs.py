@@ -38,8 +38,6 @@ class UneditedJobs(Durability):
             "compose": self._set_up_server,
             "jobs-before": partial(self._run_everything, release=2),
             "import": self._import,
-            "no-login": self._run_without_login,
-            "login": self._log_in,
             "jobs-after": partial(self._run_everything, release=3),
             "reboot": self._reboot,
         }
@@ -94,21 +92,8 @@ class UneditedJobs(Durability):
         rows = self._commit("legacy")
         self._outside(f"dray init --yes root@{self._machines.all[0].address}")
         self._outside("dray import compose legacy --yes")
+        self._run("rm -rf ~/.config/dray")  # the jobs have only the login that the import has left
         self._check(rows, release=2)
-
-    def _run_without_login(self) -> None:
-        self._out.say("without a login, the jobs that call Compose fail and start nothing")
-        rows = self._commit("legacy")
-        self._run("rm -rf ~/.config/dray")
-        failed = {job for job, code in self._run_jobs().items() if code != "0"}
-        expect(failed == JOBS - {"snapshot"}, f"these have failed: {sorted(failed)}")
-        self._check(rows, release=2)
-
-    def _log_in(self) -> None:
-        address = self._machines.all[0].address
-        self._outside(
-            f"dray token --user admin | ssh root@{address} dray login 127.0.0.1 --token -"
-        )
 
     def _reboot(self) -> None:
         self._out.say("the server reboots, which stops and starts the unit")
