@@ -46,7 +46,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "-v",
         "--volumes",
         action="store_true",
-        help="also delete its volumes, except adopted ones and local directories",
+        help="also delete its volumes, except external ones and local directories",
     )
     parser.add_argument(
         "--remove-orphans",

@@ -59,16 +59,24 @@ async def _select_removable(
     client: Client, args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> list[str]:
     from dray.cli.workflows.logs.stream import has_exited
-    from dray.cli.workflows.services.selection import fetch_selected
+    from dray.cli.workflows.services.selection import fetch_selected, fetch_services
     from dray.model import JOB_KINDS
 
     services = await fetch_selected(client, args, context, project, names)
-    # A job has no container once it has ended, and other services still need its result.
-    return [
-        name
+    removable = {
+        name: service.record.spec
         for name, service in services.items()
-        if service.record.spec.mode.kind not in JOB_KINDS and (args.stop or has_exited(service))
-    ]
+        if not (service.record.spec.dray.schedule or service.record.spec.dray.run)
+        and (args.stop or has_exited(service))
+    }
+    jobs = {name for name, spec in removable.items() if spec.mode.kind in JOB_KINDS}
+    # A job stays while a service that stays needs its result, also through another job.
+    deployed = await fetch_services(client, project) if jobs else {}
+    staying = [service.record.spec for name, service in deployed.items() if name not in removable]
+    for spec in staying:  # it grows
+        needed = jobs.intersection(removable, (other.service for other in spec.depends_on))
+        staying += map(removable.pop, needed)
+    return list(removable)
 
 
 async def _remove(

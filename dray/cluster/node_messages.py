@@ -329,10 +329,9 @@ class NodeVolume:
         has_database: The volume has the files of a database, and is not dispensable.
         is_unreadable: The volume's files are in a storage pool that is missing, cannot be mounted,
             or lacks them.
-        is_adopted: The project did not create its data, so a removal of the project never deletes
-            it.
-        is_releasable: For an adopted volume: a removal takes the project's labels from it; it is
-            then not reported.
+        is_adopted: The project did not create its data.
+        is_releasable: Only earlier releases set it, which kept an adopted volume when its project
+            was removed.
         is_unused: For an anonymous volume: its slot now runs on this node without it.
         is_local_plugin: The volume's driver is a plugin whose scope is not global, so other nodes
             may lack its data.
@@ -453,10 +452,14 @@ class KeptVolumeReport:
     Attributes:
         kept: The volumes that the node protects from `docker volume prune`.
         released: The volumes that the node has released.
+        removed: The volumes that a user has removed while they were released, at most 2,000.
+        replaced: Likewise, but a user has given their name to a new volume.
     """
 
     kept: tuple[NodeVolume, ...] = ()
     released: tuple[NodeVolume, ...] = ()
+    removed: tuple[NodeVolume, ...] = ()
+    replaced: tuple[NodeVolume, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -901,7 +904,7 @@ class IngressConfig:
 
 @dataclass(frozen=True, slots=True)
 class ReleaseVolumes:
-    """The volumes of the node's `KeptVolumeReport` that no deployed project has.
+    """The volumes of the node's `KeptVolumeReport` that no service has.
 
     Whole each time, and persisted: the node protects all others.
 

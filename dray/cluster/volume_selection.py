@@ -1,13 +1,25 @@
-"""Decides which volumes `down --volumes` keeps because no selected service uses them."""
+"""Decides which volumes `down --volumes` keeps: replaced data, and that of other services."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
+from typing import Final
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.model import ProjectSpec
 from dray.names import job_of_run
 from dray.views import ServiceSelection
+
+# Only the suffix of its key marks a volume in which a node has set data aside.
+_REPLACED_DATA_KEY: Final = re.compile(
+    r".+\.(before-fork|before-revert|diverged|earlier|orphaned|unused|replaced-\w+)(-\d+)*"
+)
+
+
+def is_replaced_data(key: str) -> bool:
+    """Return whether a volume's key is that of data which a node has set aside."""
+    return _REPLACED_DATA_KEY.fullmatch(key) is not None
 
 
 def list_unselected_volumes(

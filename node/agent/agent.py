@@ -691,7 +691,12 @@ class Agent:
             lambda: self.assigned.assignment.replaced_slots if self.assigned else None,
             parts.log,
         )
-        parts.runtime.make_way = replaced.make_way
+
+        async def make_way(volume: str) -> None:
+            await self.volume_keeping.note_own_removal(volume)
+            await replaced.make_way(volume)
+
+        parts.runtime.make_way = make_way
         return replaced
 
     def _make_unhealthy_task_controller(self) -> UnhealthyTaskController:

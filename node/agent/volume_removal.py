@@ -16,8 +16,6 @@ from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     filter_removable_volumes,
-    is_adopted,
-    is_releasable,
 )
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal
@@ -89,13 +87,7 @@ class VolumeRemover:
             self._log.info("volumes not removed", project=project, reason="tasks are still here")
             return
         volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id))
-        adopted = {volume.name: volume for volume in volumes if is_adopted(volume)}
         for name in filter_removable_volumes(names, volumes, project, cluster_id):
-            if name in adopted:
-                if is_releasable(adopted[name]):
-                    await self._runtime.label_volume(name, ())
-                self._log.info("adopted volume kept", project=project, volume=name)
-                continue
             await self._make_way(name)
             refused = await self._runtime.remove_volume(name)
             if refused is None:

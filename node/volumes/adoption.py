@@ -1,7 +1,7 @@
 """Takes over volumes that a project uses but did not create, such as those of `docker compose`.
 
-Such a volume gets the labels of dray's own, so it is reported, backed up, moved and replicated like
-them. Removing its project with `--volumes` only removes those labels again.
+Such a volume gets the labels of dray's own, so it is reported, backed up, moved, replicated and
+removed like them.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Keeps volumes protected from `docker volume prune`, until the leader releases them.
 
 The node reports the cluster's volumes, and the external ones that its tasks have had. The leader
-responds with those that no deployed project has. Both are stored, so neither a restart nor the
-lack of a leader changes anything. A released volume is protected again once a task uses it.
+responds with those that no service has. Both are stored, so neither a restart nor the lack of a
+leader changes anything. A released volume is protected again once a task uses it. If a user removes
+it before that, the node reports it, and starts no task on it until the leader has forgotten it.
 """
 
 from __future__ import annotations
@@ -23,11 +24,13 @@ from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
+    VolumePlan,
     is_foreign,
 )
 from dray.node.runtime.interface import RefusalKind, Refused, Runtime
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.volumes.adoption import VolumeAdopter
+from dray.node.volumes.user_removals import UserRemovals
 from dray.utils.atomic_files import write_file
 
 CHECK_INTERVAL_S: Final = 15.0  # `docker container prune` lifts the protection until then
@@ -45,6 +48,7 @@ class VolumeKeeping:
         """Start without knowing any volume; the state is stored in `directory`."""
         self.adopter = VolumeAdopter(runtime, log)
         self._runtime = runtime
+        self._removals = UserRemovals(runtime, directory)
         self._path = directory / _FILE_NAME
         self._volumes_changed = volumes_changed
         self._log = log
@@ -77,7 +81,37 @@ class VolumeKeeping:
             self._volumes_changed.notify()
         self._adoptable = adoptable
 
-    async def refuse_foreign(
+    async def check_use(
+        self, parts: ProjectParts, plan: VolumePlan, cluster_id: ClusterId, *, is_restart: bool
+    ) -> Refused | None:
+        """Return why a task cannot have its volumes now; None: it can."""
+        names = {*plan.required_names, *(request.name for request in plan.to_create)}
+        if not is_restart and (foreign := await self._refuse_foreign(parts, names, cluster_id)):
+            return foreign
+        return await self._refuse_removed(parts, names, plan.required_names, cluster_id)
+
+    async def note_own_removal(self, name: str) -> None:
+        """Keep a volume that dray is about to remove from counting as removed by a user."""
+        await self._removals.stop_watching([name], is_own_removal=True)
+
+    async def _refuse_removed(
+        self, parts: ProjectParts, names: set[str], required: Collection[str], cluster_id: ClusterId
+    ) -> Refused | None:
+        """Let a task wait for the leader: if it failed, a replica would take the volume's place."""
+        removals = self._removals
+        names = names - {spec.name for spec in parts.volumes if spec.external}
+        if not await removals.is_watching(names):
+            return None
+        await removals.update(cluster_id, self._released)
+        for volume in (*removals.removed, *removals.replaced):
+            if volume.project == parts.project and volume.name in names.intersection(required):
+                self._volumes_changed.notify()
+                text = f"waits for the cluster to forget the removed volume {volume.name}"
+                return Refused(RefusalKind.OTHER, text, retryable=True)
+        await removals.stop_watching(names)
+        return None
+
+    async def _refuse_foreign(
         self, parts: ProjectParts, mounted: Collection[str], cluster_id: ClusterId
     ) -> Refused | None:
         """Refuse a tenant's volume from outside the cluster, unless a task has used it before."""
@@ -102,6 +136,8 @@ class VolumeKeeping:
         await self._load(cluster_id)
         problem, applied = "", None
         while True:
+            if await self._removals.has_changed():
+                self._volumes_changed.notify()
             number = self._volumes_changed.version
             failure = ""
             try:
@@ -125,6 +161,10 @@ class VolumeKeeping:
         self._released = (self._released if order is None else order) - used
         self._external |= used
         failure = None
+        try:  # first: without its keeper, a volume can go at any time
+            await self._removals.update(cluster_id, self._released)
+        except DrayError as error:  # retried; without evidence nothing is forgotten
+            failure = error
         try:
             await self._runtime.release_volumes(cluster_id, self._released)
         except DrayError as error:  # retried; `dray down` does not wait for that
@@ -169,6 +209,8 @@ class VolumeKeeping:
         return KeptVolumeReport(
             tuple(volumes[name] for name in sorted(volumes.keys() - self._released)),
             tuple(volumes[name] for name in sorted(self._released)),
+            self._removals.removed,
+            self._removals.replaced,
         )
 
     async def _load(self, cluster_id: ClusterId) -> None:

@@ -42,7 +42,8 @@ from dray.scheduler.planning.reconcile import (
     service_display_name,
 )
 from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
-from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S, VolumeReleases
+from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S
+from dray.scheduler.planning.reconcile.volume_claims import VolumeReleases
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
 from dray.scheduler.planning.round.events import (
     leader_elected_event,

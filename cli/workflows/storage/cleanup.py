@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +15,7 @@ from dray.cli.workflows.storage.inventory import (
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.directories import is_directory_key
 from dray.cluster.revisions import list_protected_revisions
+from dray.cluster.volume_selection import is_replaced_data
 from dray.errors import DrayError, NotFound
 from dray.images import is_sent
 from dray.views import RolloutState, StorageRemoval
@@ -29,15 +29,6 @@ if TYPE_CHECKING:
 
 _NAMES_SHOWN_MAX: Final = 10
 LIST_VOLUMES_TIMEOUT_S: Final = 15.0  # a hung engine must not hold up the removal
-# Only the suffix of its key marks a volume in which a node has set data aside.
-_REPLACED_DATA_KEY: Final = re.compile(
-    r".+\.(before-fork|before-revert|diverged|earlier|orphaned|unused|replaced-\w+)(-\d+)*"
-)
-
-
-def is_replaced_data(key: str) -> bool:
-    """Return whether a volume's key is that of data which a node has set aside."""
-    return _REPLACED_DATA_KEY.fullmatch(key) is not None
 
 
 async def try_fetch_inventory(client: Client, nodes: Collection[str] = ()) -> StorageInventory:
@@ -133,7 +124,7 @@ def summarize_volume_removal(
                 command = f"dray volume rm {project}/{volume.key} --node {node}"
                 cause = f"it is a stale copy; `{command}` removes it"
             elif volume.name in requested:
-                cause = "this project did not create its data; `dray volume rm` removes it"
+                cause = "it does not belong to this project; `dray volume rm` removes it"
             elif volume.project == project:
                 cause = "no selected service uses it, or another project declares it"
             else:

@@ -15,11 +15,11 @@ from dray.cli.core.storage_pruning import (
 from dray.cli.terminal.transfer_progress import TransferDisplay
 from dray.cli.workflows.diagnostics.changed_files import list_volume_warnings
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
-from dray.cli.workflows.storage.cleanup import is_replaced_data
 from dray.cli.workflows.storage.inventory import fetch_inventory, fetch_replicated_volumes
 from dray.cli.workflows.storage.replicas import move_group, wait_for_services
 from dray.client import Client
 from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.cluster.volume_selection import is_replaced_data
 from dray.errors import DrayError, FailedPrecondition, NotFound
 
 

@@ -1332,6 +1332,8 @@ class KeptVolumeReport(_message.Message):
 
     KEPT_FIELD_NUMBER: _builtins.int
     RELEASED_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
         """The volumes that the node protects from `docker volume prune`."""
@@ -1340,15 +1342,25 @@ class KeptVolumeReport(_message.Message):
     def released(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
         """The volumes that the node has released."""
 
+    @_builtins.property
+    def removed(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
+        """The volumes that a user has removed while they were released, at most 2,000."""
+
+    @_builtins.property
+    def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
+        """Likewise, but a user has given their name to a new volume."""
+
     def __init__(
         self,
         *,
         kept: _abc.Iterable[Global___NodeVolume] | None = ...,
         released: _abc.Iterable[Global___NodeVolume] | None = ...,
+        removed: _abc.Iterable[Global___NodeVolume] | None = ...,
+        replaced: _abc.Iterable[Global___NodeVolume] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept", "released", b"released"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept", "released", b"released", "removed", b"removed", "replaced", b"replaced"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1399,9 +1411,9 @@ class NodeVolume(_message.Message):
     is_unreadable: _builtins.bool
     """The volume's files are in a storage pool that is missing, cannot be mounted, or lacks them."""
     is_adopted: _builtins.bool
-    """The project did not create its data, so a removal of the project never deletes it."""
+    """The project did not create its data."""
     is_releasable: _builtins.bool
-    """For an adopted volume: a removal takes the project's labels from it; it is then not reported."""
+    """Only earlier releases set it, which kept an adopted volume when its project was removed."""
     is_unused: _builtins.bool
     """For an anonymous volume: its slot now runs on this node without it."""
     is_local_plugin: _builtins.bool
@@ -1585,7 +1597,7 @@ class SessionResponse(_message.Message):
 
     @_typing.final
     class ReleaseVolumes(_message.Message):
-        """The volumes of the node's `KeptVolumeReport` that no deployed project has. Whole each time, and
+        """The volumes of the node's `KeptVolumeReport` that no service has. Whole each time, and
         persisted: the node protects all others.
         """
 

@@ -508,10 +508,9 @@ class TaskStepExecutor:
             return plan
         parts = work.project_parts
         names = [*plan.required_names, *(request.name for request in plan.to_create)]
-        if parts.tenant_volumes and not is_restart:
-            keeping = self._context.volume_keeping
-            if foreign := await keeping.refuse_foreign(parts, names, work.cluster_id):
-                return foreign
+        keeping = self._context.volume_keeping
+        if refused := await keeping.check_use(parts, plan, work.cluster_id, is_restart=is_restart):
+            return refused
         replicated = [
             build_volume_request(spec, parts.project, work.cluster_id)
             for spec in parts.volumes

@@ -188,7 +188,7 @@ def is_foreign(volume: Volume, project: str, cluster_id: ClusterId) -> bool:
 
 
 def is_adopted(volume: Volume) -> bool:
-    """Return whether a volume's project has only taken it over, and so must not delete it."""
+    """Return whether a volume's project has taken it over; `dray leave` never deletes it."""
     return LABEL_VOLUME_ADOPTED in dict(volume.labels)
 
 
@@ -226,7 +226,7 @@ def _read_time_label(volume: Volume, label: str) -> float:
 def filter_removable_volumes(
     names: Iterable[str], volumes: Iterable[Volume], project: str, cluster_id: ClusterId
 ) -> tuple[str, ...]:
-    """Return which of the named volumes this cluster created for this project, by their labels.
+    """Return which of the named volumes belong to this project of this cluster, by their labels.
 
     Args:
         names: Docker names of volumes to remove.

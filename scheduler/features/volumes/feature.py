@@ -27,6 +27,7 @@ from dray.scheduler.features.volumes.handlers.moves import MoveHandlers, Replica
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.features.volumes.handlers.storage import StorageHandlers
 from dray.scheduler.features.volumes.handlers.targets import TargetHandlers
+from dray.scheduler.features.volumes.user_removals import follow_user_removals
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Checks
 from dray.views import EtcdStatus
@@ -36,8 +37,12 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
     calls = daemon.app.get(OperationCalls)
     loops = calls.begin_term(daemon.term.fence, daemon.term.epoch)
     assert calls.last_leader is not None
-    search = CopySearch(calls.last_leader.term, daemon.app.get(InventoryHandlers))
-    return {**loops, "search for unused databases": search.run}
+    term, inventory = calls.last_leader.term, daemon.app.get(InventoryHandlers)
+    return {
+        **loops,
+        "search for unused databases": CopySearch(term, inventory).run,
+        "removed volumes": partial(follow_user_removals, term, inventory),
+    }
 
 
 def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:

@@ -107,6 +107,8 @@ class NodeCleanup:
         roles: defaultdict[NodeId, set[tuple[VolumeKey, str]]] = defaultdict(set)
         lineages = {}
         for key, pin in snapshot.volume_pins.items():
+            if pin.is_forgotten:
+                roles[pin.node_id].add((key, "forgotten"))
             if pin.replication is not None:
                 earlier = (promotion.lineage for promotion in pin.replication.promotions)
                 lineages[key] = {lineage_of(pin), *earlier}

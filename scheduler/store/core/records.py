@@ -357,7 +357,7 @@ class VolumePin:
         replication: None: this copy was never replicated.
         operation: The running operation on it, or the last one; None: there was none.
         is_external: The project has only found the volume there, and does not own it.
-        is_adopted: The project took the data over, so removing the project never deletes it.
+        is_adopted: The project took the data over, so `dray leave` never deletes it.
         unused_copy_node_ids: Other nodes that have a database of this name which no project uses.
         host_path: The host's directory that became this volume in place; empty: none.
         anonymous_key: Of an anonymous volume that its replica needs: SERVICE.SLOT.TASK@PATH.
@@ -365,6 +365,7 @@ class VolumePin:
         left_node_id: The node of `left_host_path`.
         first_pinned_unix_s: When its data was first pinned, if another copy has replaced that one;
             otherwise 0.
+        is_forgotten: It `is_removed` because a user has removed it with Docker, on `node_id`.
     """
 
     project: str
@@ -388,6 +389,7 @@ class VolumePin:
     left_host_path: str = ""
     left_node_id: NodeId | None = None
     first_pinned_unix_s: float = 0.0
+    is_forgotten: bool = False
 
     @property
     def running_operation(self) -> VolumeOperation | None:

@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+from dataclasses import replace
 
 import pytest
 
 from dray.cli.workflows.services import pauses
 from dray.errors import InvalidRequest, NotFound
+from dray.model import Dependency, ServiceMode, ServiceModeKind
 from dray.views import ExecOutput
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, project_of
@@ -89,6 +91,18 @@ async def test_rm_removes_only_stopped_services():
         status, _, err = await run_command(made, "rm", "-f", "-p", "shop")
         assert status == 0, err
         assert await read_replicas(client) == {"web": (2, 0)}
+
+
+async def test_rm_removes_a_job_unless_a_service_that_stays_needs_it():
+    """The job would hold its volumes."""
+    async with cluster() as made, made.client() as client:
+        job = a_service("init", mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, replicas=0))
+        web = replace(a_service("web", replicas=0), depends_on=(Dependency("init"),))
+        await client.apply_project(project_of(job, web))
+        for names, left in ((["init"], {"init", "web"}), ([], set())):
+            status, _, err = await run_command(made, "rm", "-sf", "-p", "shop", *names)
+            assert status == 0, err
+            assert (await read_replicas(client)).keys() == left
 
 
 @pytest.mark.parametrize(

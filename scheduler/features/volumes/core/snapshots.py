@@ -175,7 +175,7 @@ def plan_cleanup(
         )
         return [_remove_snapshots(stored)] if is_removed and not stored.is_writable else []
     if pin.node_id == node_id:
-        return []
+        return list(_keep_orphan(stored)) if pin.is_forgotten else []
     if _is_abandoned_clone(view, pin, node_id, stored):
         volumes, newest_id = (_name_for_node(stored),), stored.snapshots[-1].snapshot_id
         return [ReplicaCommand(ReplicaAction.DEMOTE, volumes, newest_id, suffix="unused")]
@@ -185,7 +185,14 @@ def plan_cleanup(
         and pin.volume in view.observed.nodes[pin.node_id].volumes
         and not is_copy_unreadable(view.observed.nodes, pin)
     )
-    return commands if is_present or not commands else None
+    return commands if is_present or pin.is_forgotten or not commands else None
+
+
+def _keep_orphan(stored: PoolVolume) -> Iterator[ReplicaCommand]:
+    """Yield the commands that make a volume of the files which `docker volume rm` has left."""
+    if not stored.is_writable:  # it has no Docker volume
+        yield ReplicaCommand(ReplicaAction.DEMOTE, (_name_for_node(stored),), suffix="orphaned")
+        yield _remove_snapshots(stored)
 
 
 def _is_abandoned_clone(

@@ -11,6 +11,7 @@ from dray.scheduler.features.waits.core import stops
 from dray.scheduler.features.waits.core.later_writes import ENDING_GOALS, LaterWrites
 from dray.scheduler.features.waits.core.progress import RolloutTracker
 from dray.scheduler.features.waits.core.releases import describe_releases
+from dray.scheduler.planning.reconcile.volume_claims import find_claims, list_releasing_nodes
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.misplacement import find_misplacement
 from dray.views import (
@@ -205,7 +206,7 @@ class Wait:
         if self._is_whole:
             if not self._later_writes.is_project_gone(state.snapshot):
                 return None, f"project {self._query.project}: {what}"
-        elif left:
+        elif left or (self._removed and _is_releasing(state, self._query.project)):
             return None, f"{join_truncated(self._removed, _NAMES_SHOWN_MAX)}: {what}"
         return self._confirm(state), ""
 
@@ -278,3 +279,12 @@ class Wait:
 
 def _is_stopped(service: Service) -> bool:
     return service.record.spec.is_stopped
+
+
+def _is_releasing(state: ClusterState, name: str) -> bool:
+    """Return whether a node still holds a volume that a script's next command may remove."""
+    project, leader = state.snapshot.projects.get(name), state.leader_state
+    claims = find_claims(state.snapshot, state.task_index)
+    if project is None or leader is None or claims is None:
+        return False
+    return any(list_releasing_nodes(leader.observed, project, claims))

@@ -238,7 +238,8 @@ def compute_volume_pinning(
     node_id = nodes[0] if nodes else _node_for_new_data(context, items, open_keys)
     if released:
         empty = nodes_without_copy(context, released)
-        node_id = node_id if nodes or node_id in empty else None
+        if not nodes and node_id not in empty:
+            node_id = _find_former_node(context, spec, released, empty)
         if node_id not in empty and (nodes or not _is_any_node_eligible(context, spec, empty)):
             notes += tuple(_cannot_start_empty_note(context, service, pin) for pin in released)
             return VolumePinning(
@@ -266,6 +267,14 @@ def compute_volume_pinning(
     return VolumePinning(
         node_id, open_keys, has_network_data=is_shared, pin_changes=verdicts, notes=notes
     )
+
+
+def _find_former_node(
+    context: PlanningContext, spec: ServiceSpec, pins: Iterable[VolumePin], empty: frozenset[NodeId]
+) -> NodeId | None:
+    """Return the node on which a user has removed a volume, and may just have created another."""
+    former = (pin.node_id for pin in pins if pin.is_forgotten and pin.node_id in empty)
+    return next((node for node in former if _is_any_node_eligible(context, spec, [node])), None)
 
 
 def _refresh_exports(

@@ -1,4 +1,4 @@
-"""A node removes only the volumes that a removed project has created."""
+"""A node removes only the volumes of the removed project."""
 
 from __future__ import annotations
 
@@ -19,19 +19,20 @@ from tests.support.fakes.runtime import FakeRuntime
 
 
 @pytest.mark.parametrize("adoption", ["true", ADOPTED_COPY])
-async def test_an_adopted_volume_outlives_its_project(adoption):
-    """Its data was there before the project, and so was the original of a copy."""
+async def test_an_adopted_volume_goes_with_its_project(adoption):
+    """As under Compose, it does not matter who has created it; another project's stays."""
     engine = FakeEngine(lambda: 0.0)
     runtime, handled = FakeRuntime(engine), asyncio.Event()
     labels = dict(build_adoption_labels(CLUSTER, "shop", "data"))
     del labels[LABEL_VOLUME_ADOPTED]
-    for name, own in (("adopted", {LABEL_VOLUME_ADOPTED: adoption}), ("created", {})):
+    others = {"adopted": {LABEL_VOLUME_ADOPTED: adoption}, "foreign": {"dray.project": "blog"}}
+    for name, own in (others | {"created": {}}).items():
         await runtime.ensure_volume(VolumeRequest(name, "local", (), tuple((labels | own).items())))
     no_tasks = SimpleNamespace(states={})
     remover = VolumeRemover(runtime, no_tasks, get_logger(__name__), handled.set, AsyncMock())
     async with asyncio.timeout(HANG_TIMEOUT_S), asyncio.TaskGroup() as group:
         running = group.create_task(remover.run(CLUSTER))
-        remover.enqueue_removal("shop", ["adopted", "created"])
+        remover.enqueue_removal("shop", ["adopted", "created", "foreign"])
         await handled.wait()
         running.cancel()
-    assert list(engine.volumes) == ["adopted"]
+    assert list(engine.volumes) == ["foreign"]

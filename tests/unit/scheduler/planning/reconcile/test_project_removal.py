@@ -14,10 +14,8 @@ from dray.scheduler.planning.reconcile import (
     ObservedState,
     VolumeRemoval,
 )
-from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S
 from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy
-from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.support.builders import (
     a_node,
     a_record,
@@ -163,14 +161,9 @@ def test_a_volume_that_is_no_longer_declared_keeps_its_pin() -> None:
     assert [type(verdict) for verdict in plan.verdicts] == [DeleteProject]
 
 
-@pytest.mark.parametrize("adopted", [{}, {"shop_data": False}, {"shop_data": True}])
-def test_a_moved_adopted_volume_is_removed_only_if_its_node_reports_it_as_adopted(adopted) -> None:
-    """A node would delete a copy that it does not know to be adopted."""
-    before, key = removing(pins=(replace(PIN, is_adopted=True),)), VolumeKey("shop", "shop_data")
-    moved = pin_volume_to_node(before, key, node_id(2), NOW_S, is_made=True)
-    nodes = dict(having(set(), {"shop_data"}).nodes)
-    nodes[node_id(2)] = replace(nodes[node_id(2)], adopted_volumes=adopted)
-    plan = plan_of(removing(pins=(moved,)), ObservedState(nodes))
-    is_released = any(adopted.values())
-    assert bool(plan.volume_removals) == is_released
-    assert [type(verdict) for verdict in plan.verdicts] == ([] if is_released else [DeleteProject])
+def test_an_adopted_volume_is_removed_with_its_project() -> None:
+    """Compose deletes the volumes that it had created before an import."""
+    nodes = dict(having({"shop_data"}, set()).nodes)
+    nodes[node_id(1)] = replace(nodes[node_id(1)], adopted_volumes=frozenset({"shop_data"}))
+    plan = plan_of(removing(pins=(replace(PIN, is_adopted=True),)), ObservedState(nodes))
+    assert [removal.node_id for removal in plan.volume_removals] == [node_id(1)]
