@@ -3,6 +3,7 @@
 import pytest
 
 from tests.differential.compare import ASPECTS, find_faults
+from tests.differential.imported import Verdict, classify_difference
 from tests.differential.scenario import (
     Difference,
     Scenario,
@@ -41,3 +42,14 @@ def test_a_difference_from_compose_passes_only_if_declared_and_printed(aspect):
     assert count_faults({}, 2, "unlike Compose") == 1
     assert count_faults({"known": [aspect]}, 2, "") == 1
     assert count_faults({"known": [aspect]}, 1, "unlike Compose") == 1
+
+
+def test_a_difference_is_loud_only_if_the_script_itself_newly_fails():
+    """A failed check of the outcome is nothing that the script's user would see."""
+    scenario = Scenario("area", "name", {}, [Step("backup", is_script=True), Step("check")])
+    failed = {"exit": 1}
+
+    assert classify_difference(scenario, [{}, {}], [failed, {}]) is Verdict.LOUD
+    assert classify_difference(scenario, [{}, {}], [{}, failed]) is Verdict.SILENT
+    assert classify_difference(scenario, [failed, {}], [failed, failed]) is Verdict.SILENT
+    assert classify_difference(scenario, [failed, {}], [{}, {}]) is Verdict.SILENT

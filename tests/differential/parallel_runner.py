@@ -3,13 +3,13 @@
 import contextlib
 import sys
 import tempfile
-import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.differential import nameserver
 from tests.differential.compare import find_faults
-from tests.differential.runner import Program, run_scenario
+from tests.differential.imported import Stage, set_up_server
+from tests.differential.runner import Program, format_transcript, run_scenario
 from tests.differential.scenario import Spelling, load_differences, load_recording
 from tests.e2e.cluster import cluster_on
 from tests.lab import Lab
@@ -18,7 +18,6 @@ from tests.lab.registry import Registry
 
 NODES = 2
 PARALLEL = 4
-OUTPUT_CHARACTERS_MAX = 1200
 
 
 @contextlib.contextmanager
@@ -26,11 +25,11 @@ def _start_lab(hosts):
     with (
         Lab.up(hosts) as lab,
         tempfile.TemporaryDirectory() as directory,
-        Registry(Path(directory), lab=lab),
+        Registry(Path(directory), lab=lab) as registry,
     ):
         server = lab.switch_popen([sys.executable, "-P", nameserver.__file__, lab.switch_address])
         try:
-            yield lab
+            yield lab, registry
         finally:
             server.kill()
             server.wait()
@@ -39,7 +38,7 @@ def _start_lab(hosts):
 @contextlib.contextmanager
 def start_compose():
     """Yield Compose on one engine."""
-    with _start_lab(1) as lab:
+    with _start_lab(1) as (lab, _):
         yield Program.for_compose(lab)
 
 
@@ -47,12 +46,22 @@ def start_compose():
 def start_dray(spelling, nodes=NODES):
     """Yield one spelling of dray, on some nodes."""
     with (
-        _start_lab(nodes) as lab,
+        _start_lab(nodes) as (lab, _),
         tempfile.TemporaryDirectory() as directory,
         EtcdCluster(1, Path(directory), hosts=lab.hosts[:1]) as etcd,
         cluster_on(lab, etcd, lab.hosts[:1], lab.hosts) as cluster,
     ):
         yield Program.for_dray(cluster, spelling)
+
+
+@contextlib.contextmanager
+def start_server(stage):
+    """Yield a server at a stage of its migration; only a move needs a second node."""
+    with (
+        _start_lab(2 if stage is Stage.MOVED else 1) as (lab, registry),
+        set_up_server(lab, registry, stage) as server,
+    ):
+        yield server
 
 
 def run_all(function, program, scenarios):
@@ -63,8 +72,12 @@ def run_all(function, program, scenarios):
             for host in program.lab.hosts:
                 host.exec(["tee", "/etc/resolv.conf"], stdin_text=text)
         group = [scenario for scenario in scenarios if scenario.host_resolv_conf == settings]
+        shared = [scenario for scenario in group if not scenario.alone]
         with ThreadPoolExecutor(PARALLEL) as pool:
-            yield from zip(group, pool.map(function, [program] * len(group), group), strict=True)
+            yield from zip(shared, pool.map(function, [program] * len(shared), shared), strict=True)
+        for scenario in group:
+            if scenario.alone:
+                yield scenario, function(program, scenario)
 
 
 def check_scenario(program, scenario):
@@ -85,12 +98,3 @@ def assert_no_faults(program, scenarios):
     results = run_all(check_scenario, program, scenarios)
     reports = [f"{scenario.name}\n{report}" for scenario, report in results if report]
     assert not reports, "\n".join(reports)
-
-
-def format_transcript(scenario, outputs):
-    """Return the steps, each with the end of its output."""
-    text = "".join(
-        f"$ {step.do.strip()}\n{output[-OUTPUT_CHARACTERS_MAX:]}"
-        for step, output in zip(scenario.steps, outputs, strict=True)
-    )
-    return textwrap.indent(text, "    | ")

@@ -1,7 +1,6 @@
 """Runs a scenario's steps with Compose or with dray, and collects their results."""
 
 import contextlib
-import hashlib
 import itertools
 import os
 import re
@@ -9,6 +8,7 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -31,6 +31,7 @@ STEP_TIMEOUT_S = 300  # a step may be a whole script
 SETTLE_TIMEOUT_S = 40
 STABLE_S = 3
 EVENT_POLL_S = 0.5
+OUTPUT_CHARACTERS_MAX = 1200
 SHELL_PRELUDE = """
 set -o pipefail
 eventually() {
@@ -88,7 +89,6 @@ class Shell:
             "NAMESERVER": program.lab.switch_address,
         }
         self._environment = {
-            **program.environment,
             **self._variables,
             "PROGRAM": shlex.join(program.argv),
             "PROJECT": project,
@@ -96,7 +96,16 @@ class Shell:
             "PYTHON": sys.executable,
             "HOME": str(root / "home"),
             "PATH": f"{root}/bin:{os.environ['PATH']}",
+            **program.environment,
         }
+
+    def write_files(self, files):
+        """Write the project's files; those with a shebang are executable."""
+        for name, text in files.items():
+            path = self.directory / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
+            path.chmod(0o755 if text.startswith("#!") else 0o644)
 
     def run(self, command, while_running=lambda: None, timeout_s=STEP_TIMEOUT_S):
         """Return the exit code, stdout and stderr, with names for what varies between runs."""
@@ -128,16 +137,11 @@ def run_scenario(program, scenario, expected=None):
     """
     if scenario.is_script and program.spelling is Spelling.OWN:
         program = replace(program, environment={**program.environment, "IS_SCRIPT": "1"})
-    project = "p" + hashlib.sha256(scenario.name.encode()).hexdigest()[:6]
-    observer = Observer(program.lab.hosts, program.labels, project)
+    observer = Observer(program.lab.hosts, program.labels, scenario.project)
     results, outputs, containers = [], [], {}
     with tempfile.TemporaryDirectory() as root:
-        shell = Shell(program, Path(root), project)
-        for name, text in scenario.files.items():
-            path = shell.directory / name
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_text(text)
-            path.chmod(0o755 if text.startswith("#!") else 0o644)
+        shell = Shell(program, Path(root), scenario.project)
+        shell.write_files(scenario.files)
         try:
             for step, wanted in itertools.zip_longest(scenario.steps, expected or ()):
                 result, output, containers = _run_step(shell, observer, step, containers, wanted)
@@ -189,3 +193,12 @@ def _wait_until_settled(observer, before, wanted):
 
     with contextlib.suppress(LabError):  # the comparison reports it
         wait_for(is_settled, "the containers settle", deadline_s=SETTLE_TIMEOUT_S, poll_s=0.5)
+
+
+def format_transcript(scenario, outputs):
+    """Return the steps, each with the end of its output."""
+    text = "".join(
+        f"$ {step.do.strip()}\n{output[-OUTPUT_CHARACTERS_MAX:]}"
+        for step, output in zip(scenario.steps, outputs, strict=True)
+    )
+    return textwrap.indent(text, "    | ")

@@ -1,6 +1,7 @@
 """Loads the scenarios, Compose's recorded results, and the list of deliberate differences."""
 
 import fnmatch
+import functools
 import hashlib
 import json
 from dataclasses import dataclass, field, replace
@@ -34,6 +35,7 @@ class Step:
     stderr: str = r"^err:.*"
     ignore: list[str] = field(default_factory=list)
     differs: dict[str, list[str]] = field(default_factory=dict)
+    is_script: bool = False
 
 
 @dataclass(frozen=True)
@@ -46,6 +48,13 @@ class Scenario:
     steps: list[Step]
     quick: bool = False
     host_resolv_conf: str = ""
+    before: str = ""  # starts the project with Compose, for an import
+    alone: bool = False
+
+    @property
+    def project(self):
+        """The name of its project."""
+        return "p" + hashlib.sha256(self.name.encode()).hexdigest()[:6]
 
     @property
     def is_script(self):
@@ -56,7 +65,7 @@ class Scenario:
     def fingerprint(self):
         """A hash of everything that a recording depends on."""
         steps = [(step.do, step.order, step.settle, step.stderr) for step in self.steps]
-        inputs = json.dumps([self.files, steps, self.host_resolv_conf])
+        inputs = json.dumps([self.files, steps, self.host_resolv_conf + self.before])
         return hashlib.sha256(inputs.encode()).hexdigest()[:12]
 
     @property
@@ -97,12 +106,29 @@ def load_scenarios(*patterns):
 
 def _parse_scenario(area, name, steps, compose=None, files=None, **options):
     contents = ({"compose.yaml": compose} if compose else {}) | (files or {})
+    if "before" in options:
+        contents = _read_server_project() | contents
     texts = {
         path: content if isinstance(content, str) else yaml.safe_dump(content, sort_keys=False)
         for path, content in contents.items()
     }
-    parsed = [Step(step) if isinstance(step, str) else Step(**step) for step in steps]
-    return Scenario(area, name, texts, parsed, **options)
+    return Scenario(area, name, texts, [_parse_step(step) for step in steps], **options)
+
+
+@functools.cache
+def _read_server_project():
+    root = DIRECTORY / "server_project"
+    paths = sorted(path for path in root.rglob("*") if path.is_file())
+    return {str(path.relative_to(root)): path.read_text() for path in paths}
+
+
+def _parse_step(step):
+    if isinstance(step, str):
+        return Step(step)
+    if "script" in step:
+        # A script has the shell's defaults, and its progress report is not an outcome.
+        return Step(f"set +o pipefail; exec >&2\n{step['script']}", is_script=True)
+    return Step(**step)
 
 
 def load_differences():
