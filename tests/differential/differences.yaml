@@ -236,20 +236,6 @@ scaling-up-updates:
   reason: a service has one definition, and scripts use these flags to deploy without downtime
   says: replaced
 
-adopted-volumes-survive-down:
-  scope: commands
-  compose: "`down -v` deletes the volumes that it had created before the import"
-  dray: keeps those, and `dray compose down` fails; `dray volume rm` removes them
-  reason: dray deletes by itself only the data that it has created
-  says: did not create its data
-
-removed-service-keeps-its-volume:
-  scope: commands
-  compose: "after `rm` or `down SERVICE`, `docker volume rm` removes the service's volume"
-  dray: keeps it in use until the whole project is down; `dray volume rm` removes it
-  reason: "`docker volume prune` must not delete the data of a deployed project"
-  says: in use
-
 ls-has-relative-paths:
   scope: commands
   compose: "`ls` has the absolute paths of the Compose files"

@@ -2778,7 +2778,7 @@ class TearDownProjectRequest(_message.Message):
 
     @_builtins.property
     def selection(self) -> Global___ServiceSelection:
-        """The services whose volumes are removed. External and adopted ones stay."""
+        """The services whose volumes are removed. External ones stay."""
 
     def __init__(
         self,

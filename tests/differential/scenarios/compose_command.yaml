@@ -238,18 +238,17 @@ compose-scales-up-with-the-new-definition:
     - {do: V=2 compose up -d --no-recreate --scale web=2, differs: {scaling-up-updates: [containers]}}
     - compose exec --index 2 web sh -c 'echo $V'; compose exec other sh -c 'echo $V'
 
-compose-rm-leaves-the-volume-in-use:
+compose-rm-frees-the-volume:
   compose: {services: {db: {<<: *idle, volumes: ["data:/data"], deploy: {placement: {constraints: [node.hostname == host1]}}}}, volumes: {data: {}}}
   steps:
-    - compose up -d; compose rm -sf db >&2
-    - {do: "docker volume rm ${PROJECT}_data >&2", differs: {removed-service-keeps-its-volume: [exit]}}
+    - compose up -d; compose exec -T db touch /data/old
+    - compose rm -sf db >&2 && docker volume rm ${PROJECT}_data >&2 && compose up -d && compose exec -T db ls /data
 
-compose-down-keeps-a-volume-from-before:
+compose-down-deletes-a-volume-from-before:
   compose: {services: {db: {<<: *idle, volumes: ["data:/data"], deploy: {placement: {constraints: [node.hostname == host1]}}}}, volumes: {data: {}}}
   steps:
     - docker run --rm -v ${PROJECT}_data:/data dray-test/busybox:1 touch /data/old; compose up -d
-    - {do: "compose down -v; ! docker volume inspect ${PROJECT}_data >/dev/null", differs: {adopted-volumes-survive-down: [exit]}}
-    - docker volume rm -f ${PROJECT}_data >&2
+    - compose down -v && ! docker volume inspect ${PROJECT}_data >/dev/null
 
 compose-follows-a-rebuild-outside-the-file:
   compose: {services: {web: {init: true, command: [sleep, "9999"], image: "${PROJECT}-app", deploy: {placement: {constraints: [node.hostname == host1]}}}}}
