@@ -93,7 +93,8 @@ def _parse_and_run(arguments: Sequence[str], environment: Mapping[str, str] | No
     gc.enable()
     settings = CliSettings.load(vars(args), environment)
     if hasattr(args, "files"):  # a command for Compose projects
-        for warning in settings.list_display_warnings(is_terminal=sys.stderr.isatty()):
+        terminal, compose = sys.stderr.isatty(), verb == "compose"
+        for warning in settings.list_display_warnings(is_terminal=terminal, is_compose=compose):
             print_message(f"warning: {warning}", sys.stderr)
     try:
         status: int = module.run(args, Context(settings, sys.stdout, sys.stderr))

@@ -42,12 +42,12 @@ class CliSettings(ConnectionSettings):
         """Return the settings without the environment, which may hold secrets."""
         return f"CliSettings(hosts={self.hosts}, output_format={self.output_format})"
 
-    def list_display_warnings(self, *, is_terminal: bool) -> list[str]:
+    def list_display_warnings(self, *, is_terminal: bool, is_compose: bool = False) -> list[str]:
         """Return a warning for each display setting that cannot be applied."""
         warnings = []
         if self.ansi not in ("auto", "never", "always"):
             warnings.append("COMPOSE_ANSI has no effect unless it is never or always")
-        if self.progress not in ("auto", "tty", "plain", "quiet"):
+        if self.progress not in ("auto", "tty", "plain", "quiet", *["json"] * is_compose):
             warnings.append("COMPOSE_PROGRESS has no effect unless it is tty, plain or quiet")
         if self.progress == "tty" and not is_terminal:
             warnings.append("progress is plain, not tty: standard error is not a terminal")

@@ -11,7 +11,7 @@ import importlib
 import io
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final, cast
+from typing import Final, TextIO, cast
 
 from dray.cli.base.arguments import (
     add_compose_flags,
@@ -27,6 +27,7 @@ from dray.cli.parser.aliases import raise_unknown_arguments
 from dray.cli.parser.builder import build_empty_parser, import_command
 from dray.cli.parser.compose_syntax import parse_compose_words
 from dray.errors import DrayError, UsageError
+lazy from dray.cli.terminal.json_progress import JsonProgressStream
 
 EXAMPLES = {
     "dray compose -f prod.yaml up -d": "deploy, and return when the containers have started",
@@ -68,7 +69,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags that Compose takes before its command."""
     add_compose_flags(parser)
     for flag, metavar in (("--ansi", "WHEN"), ("--progress", "MODE")):
-        text = "as before any command of dray"
+        text = "as before any command of dray" + ", or json" * (flag == "--progress")
         parser.add_argument(flag, metavar=metavar, default=argparse.SUPPRESS, help=text)
     parser.add_argument(
         "--dry-run",
@@ -95,6 +96,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace, context: Context) -> int:
+    """Run the command."""
+    if context.settings.progress != "json" or args.compose_verb in ("exec", "logs", "run"):
+        return _run_with_exit_code(args, context)
+    stream = JsonProgressStream(context.err)
+    status = _run_with_exit_code(args, replace(context, err=cast("TextIO", stream)))
+    stream.finish(status)
+    return status
+
+
+def _run_with_exit_code(args: argparse.Namespace, context: Context) -> int:
     """Run the command. As in Compose, every failure of its own has the exit code 1."""
     try:
         status = _run_command(args, context)

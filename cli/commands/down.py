@@ -187,6 +187,7 @@ async def _remove_project_and_wait(
     flags: str,
 ) -> ExitCode:
     from dray.cli.base.connection import print_warnings
+    from dray.cli.terminal.json_progress import report_step
     from dray.cli.workflows.storage.cleanup import (
         find_unreachable_holders,
         has_kept_data,
@@ -214,6 +215,7 @@ async def _remove_project_and_wait(
                 f"{kept}; `dray volume rm` removes them"
             )
     print_warnings(context, reply.header)
+    report_step(context.err, project, "Removing")
     if args.detach:
         print(f"project {project}: stopping {pluralize(reply.tasks, 'task')}", file=context.out)
         return ExitCode.CONVERGED

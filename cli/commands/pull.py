@@ -55,6 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Pull the images, and list what has changed."""
+    from dray.cli.terminal.json_progress import report_step
     from dray.cli.views.pulls import PullView
     from dray.deploy.images.base_images import check_base_images
     from dray.deploy.images.base_results import BaseImage
@@ -73,6 +74,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         is_progress = context.is_table and not args.dry_run
         stream = context.err if is_progress else context.out
         Context(context.settings, stream, context.err).print_result(PullView(results, bases))
+    for result in results:
+        if result.status in (PullStatus.MOVED, PullStatus.NEW):
+            report_step(context.err, result.service, "Downloading", parent=f"Image {result.image}")
     failed = [result for result in results if result.status is PullStatus.FAILED]
     for result in failed:
         context.warn(f"cannot pull {result.image} for {result.service}: {result.reason}")

@@ -391,6 +391,7 @@ def _print_next_commands(context: Context, hidden_count: int) -> None:
 def _print_dry_run_plan(
     context: Context, spec: ProjectSpec, reply: ApplyProjectResponse, *, show_values: bool = False
 ) -> ExitCode:
+    from dray.cli.terminal.json_progress import report_service_steps
     from dray.cli.views.changes import PlanView, pending_reason_lines, update_batch_lines
     from dray.views import PlannedActionKind
     from dray.views.text import change_lines
@@ -405,6 +406,7 @@ def _print_dry_run_plan(
         if action.slot.project == project or action.kind is not PlannedActionKind.CREATE
     ]
     view = PlanView(actions, unplaced)
+    report_service_steps(context.err, reply.services)
     if context.is_table:
         lines = [
             *change_lines(project, reply.services, show_values=show_values),

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.exit_status import ExitCode
+from dray.cli.terminal.json_progress import report_service_steps
 lazy from dray.cli.workflows.storage.service_data import remove_volumes
 lazy from dray.cli.workflows.wait.converged import find_exit_code, wait_and_report
 lazy from dray.views import WaitGoal, WaitOutcome, WaitQuery
@@ -34,6 +35,7 @@ async def finish_removal(
         timeout_s: None: do neither.
     """
     changes = (*reply.services, *reply.awaited)
+    report_service_steps(context.err, changes, "Removing")
     names = ", ".join(f"{project}/{change.service}" for change in changes)
     if timeout_s is None:
         print(f"{names}: stopping", file=context.out)

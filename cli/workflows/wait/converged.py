@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from dray.cli.base.arguments import reports_as_compose
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.settings import OutputFormat
+from dray.cli.terminal.json_progress import report_service_steps
 from dray.cli.terminal.progress import progress_display
 from dray.cli.views.changes import ChangesView, change_summary_lines
 from dray.deploy.waiting import find_error_type, select_timeout_s, wait_for_result
@@ -60,6 +61,7 @@ def report_changes(
     context: Context, args: argparse.Namespace, view: ChangesView, action: str = ""
 ) -> None:
     """Print the changes of a write, or for each service an action such as "stopping"."""
+    report_service_steps(context.err, view.changes, action.capitalize())
     # On a terminal a block follows with every service.
     is_shown = context.out.isatty() and can_redraw(context.err) and not args.detach
     if context.settings.output_format not in (None, OutputFormat.TABLE):
