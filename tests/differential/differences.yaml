@@ -239,7 +239,7 @@ scaling-up-updates:
 ls-has-relative-paths:
   scope: commands
   compose: "`ls` has the absolute paths of the Compose files"
-  dray: has them relative to the project directory
+  dray: has them relative to the project directory, except through the plugin of an import
   reason: a project can be deployed from any checkout, on any computer
   says: ""
 
@@ -272,8 +272,8 @@ containers-have-dray-variables:
 
 no-compose-labels:
   compose: labels containers with `com.docker.compose.*`
-  dray: sets `dray.project`, `dray.service` and `dray.slot`; warns if a service or its configs mention Compose's
-  reason: "`docker compose down` on a node would remove the containers"
+  dray: sets `dray.project`, `dray.service` and `dray.slot`, and Compose's only [on the server of an import](#compose-on-an-imported-server); warns if a service or its configs mention Compose's
+  reason: on other nodes, the `down` of a Compose before 2.16 would remove the containers
   says: labels, which dray does not set
 
 inline-configs-are-read-only:
