@@ -36,7 +36,7 @@ from dray.errors import (
     Unavailable,
 )
 from dray.model import ServiceKey
-from dray.names import DOCKER_NETWORK, TaskId, dns_label, is_id
+from dray.names import DOCKER_NETWORK, GUEST_DRIVER, TaskId, dns_label, is_id
 from dray.templates.swarm import swarm_service_id, swarm_service_name
 from dray.views import Node, Service, Task
 
@@ -332,6 +332,7 @@ class ReadHandlers:
             return None
         is_required = "local" not in filters.get("scope", ("local",))
         entries = await self._fetch_network_entries(is_required=is_required)
+        names = {entry.json["Name"] for entry in entries}
         entries = filter_entries("network", entries, filters)
         networks = [entry.json for entry in entries]
         try:
@@ -340,7 +341,13 @@ class ReadHandlers:
             return json_reply(networks)
         if reply.status >= 400:
             return Reply(reply.body, reply.status)
-        return json_reply(networks + reply.json())
+        # A network of the cluster has a twin in the engine, through which plain containers join.
+        local = [
+            network
+            for network in reply.json()
+            if network.get("Driver") != GUEST_DRIVER or network["Name"] not in names
+        ]
+        return json_reply(networks + local)
 
     async def inspect_network(self, target: Route) -> HandlerResult:
         """Return a network of the cluster; another one is the engine's."""

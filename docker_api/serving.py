@@ -8,6 +8,7 @@ import socket
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Final, TypeAlias
+from urllib.parse import quote
 
 from dray.clock import Clock
 from dray.docker_api.cluster import CachedCluster
@@ -78,7 +79,7 @@ class DockerApi:
         self._discovery = DiscoveryHandlers(self._mirror, self._engine, clock)
         self._named = NamedContainerHandlers(cluster, self._mirror, self._engine)
         self._events = EventsHandler(cluster, self._engine, clock)
-        reads = ReadHandlers(cluster, self._engine, clock)
+        reads = self._reads = ReadHandlers(cluster, self._engine, clock)
         logs = LogHandlers(cluster, reads, clock)
         self._is_read_only = is_read_only
         writes = WriteHandlers(cluster, reads, clock)
@@ -90,7 +91,6 @@ class DockerApi:
             ClusterEndpoint.SERVICE_REMOVE: writes.remove_service,
             ClusterEndpoint.NETWORK_CREATE: writes.create_network,
             ClusterEndpoint.NETWORK_REMOVE: writes.remove_network,
-            ClusterEndpoint.NETWORK_CONNECT: writes.connect_network,
             ClusterEndpoint.SECRET_CREATE: writes.create_secret,
             ClusterEndpoint.SECRET_UPDATE: writes.update_secret,
             ClusterEndpoint.SECRET_REMOVE: writes.remove_secret,
@@ -220,6 +220,12 @@ class DockerApi:
                 and (may_go_on := await self._named.serve(request, reader, writer)) is not None
             ):
                 return may_go_on
+            if target.endpoint is ClusterEndpoint.NETWORK_CONNECT:
+                # The engine knows a network of the cluster by its name, but not by its id.
+                if is_root and (network := await self._reads.find_network(target.object_name)):
+                    name = quote(network.json["Name"], safe="")
+                    request.change_uri(request.uri.replace(f"/{target.object_name}/", f"/{name}/"))
+                return await self._engine.proxy_request(request, reader, writer)
             if target.endpoint is None and not target.unsupported_hint:
                 request.change_uri(add_dray_name_filters(request.uri))
                 if self._engine.is_hidden or not may_list_keepers(request.method, request.uri):

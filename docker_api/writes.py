@@ -256,12 +256,6 @@ class WriteHandlers:
         )
         return await self._remove_resource(target.object_name, NetworkSpec) if is_ours else None
 
-    async def connect_network(self, target: Route, _: bytes, __: str) -> HandlerResult:
-        """Refuse to attach a container of this host to a network of the cluster."""
-        if await self._read_handlers.find_network(target.object_name) is None:
-            return None
-        raise Unimplemented("only services can be attached to networks of the cluster")
-
     async def create_secret(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Create a secret."""
         project, secret = parse_secret(parse_body(body))

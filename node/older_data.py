@@ -37,7 +37,7 @@ from dray.node.system.files import read_file
 
 # ---- missing keys --------------------------------------------------------------------------------
 
-_CONFIG_DEFAULTS: Final = {"mesh_peers": ()}
+_CONFIG_DEFAULTS: Final = {"mesh_peers": (), "networks": ()}
 _NETWORK_DEFAULTS: Final = {"public_keys": (), "closed_ports": ()}
 _PEER_DEFAULTS: Final = {"public_keys": (), "hosts": ()}
 _PORT_CHECK_DEFAULTS: Final = {"has_stood_by": False}

@@ -578,6 +578,24 @@ class NodeLogin:
 
 
 @dataclass(frozen=True, slots=True)
+class ProjectNetwork:
+    """A network of a project, as every node offers it to plain containers.
+
+    Attributes:
+        name: The network's full name.
+        internal: The network has no outbound access.
+        project: The project that defines the network; empty: all that use it declare it as
+            external.
+        key: The network's key under `networks:` in that project.
+    """
+
+    name: str = ""
+    internal: bool = False
+    project: str = ""
+    key: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class NodeConfig:
     """What a node needs to know about itself and the cluster.
 
@@ -598,6 +616,7 @@ class NodeConfig:
             such node.
         range6_cidr: The current `ClusterRecord.range6_cidr`. None: as in `Welcome.cluster`.
         login: The login for the node's imported projects. None: the node keeps what it has.
+        networks: The networks that plain containers may join, sorted by name; at most 2,000.
     """
 
     record: NodeRecord
@@ -610,6 +629,7 @@ class NodeConfig:
     mesh_peers: tuple[MeshPeer, ...] = ()
     range6_cidr: str | None = None
     login: NodeLogin | None = None
+    networks: tuple[ProjectNetwork, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -730,6 +730,7 @@ def _to_node_config(cluster: ClusterRecord, message: node_messages.NodeConfig) -
         schedulers,
         message.removed_nodes,
         message.mesh_peers,
+        message.networks,
     )
 
 

@@ -56,6 +56,7 @@ from dray.scheduler.nodes.core.admission import (
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.core.image_sources import image_sources
 from dray.scheduler.nodes.core.mesh import MeshDirectory, find_public_address
+from dray.scheduler.nodes.core.project_networks import list_project_networks
 from dray.scheduler.nodes.gossip_key_retirement import retire_gossip_keys
 from dray.scheduler.nodes.images import copy_service_image
 from dray.scheduler.nodes.lease_granter import renew_as_deputy
@@ -79,6 +80,7 @@ WRITE_TIMEOUT_S: Final = 30.0  # a node that does not read for this long is disc
 ELECTION_WAIT_TIMEOUT_S: Final = 2.0  # a node waits here this long for the next leader
 ELECTION_POLL_INTERVAL_S: Final = 0.1
 CONFIG_PUSH_INTERVAL_S: Final = 0.5
+NETWORKS_PUSH_INTERVAL_MIN_S: Final = 0.05
 REGISTER_ATTEMPTS_MAX: Final = 5
 CONCURRENT_ADMISSIONS_MAX: Final = 32  # nodes that are registered and welcomed at once
 GOSSIP_SEEDS_MAX: Final = 16
@@ -146,6 +148,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self._cached_zones: dict[NodeId, str] = {}
         self._cached_node_ids: frozenset[NodeId] = frozenset()
         self._mesh_directory = MeshDirectory({})
+        self._networks: tuple[m.ProjectNetwork, ...] = ()
+        self._network_sources: tuple[object, object] = (None, None)
         self._encoder = MessageEncoder()
         self._reserved_subnets: set[int] = (
             set()
@@ -226,6 +230,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         async with asyncio.TaskGroup() as group:
             group.create_task(streams.run(), name="judge-nodes")
             group.create_task(self._push_node_configs(streams), name="configure-nodes")
+            group.create_task(self._push_networks(streams), name="push-networks")
             retiring = retire_gossip_keys(
                 self._store, self._get_snapshot, streams, self._clock, self._log
             )
@@ -626,7 +631,29 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                 mesh_peers=self._get_mesh_directory(snapshot).list_peers(record),
                 range6_cidr=snapshot.cluster.range6_cidr,
                 login=logins.get(record.node_id, m.NodeLogin()),
+                networks=self._get_networks(snapshot),
             )
+
+    def _get_networks(self, snapshot: Snapshot) -> tuple[m.ProjectNetwork, ...]:
+        """Return the networks of projects: the same object until they change."""
+        projects, users = self._network_sources
+        if projects is not snapshot.projects or users is not snapshot.users:
+            self._network_sources = (snapshot.projects, snapshot.users)
+            if (networks := list_project_networks(snapshot)) != self._networks:
+                self._networks = networks
+        return self._networks
+
+    async def _push_networks(self, streams: NodeStreams) -> None:
+        """Send changed networks at once: a script may use one right after `up`."""
+        sent = self._networks
+        while True:
+            with contextlib.suppress(Unavailable):  # the mirror is resyncing
+                snapshot = self._get_snapshot()
+                if (networks := self._get_networks(snapshot)) is not sent:
+                    sent = networks
+                    streams.send_networks(networks)
+                await self._wait_revision(StoreRevision(snapshot.revision + 1))
+            await self._clock.sleep(NETWORKS_PUSH_INTERVAL_MIN_S)
 
     def _get_mesh_directory(self, snapshot: Snapshot) -> MeshDirectory:
         if self._mesh_directory.nodes is not snapshot.nodes:

@@ -23,6 +23,7 @@ from dray.cluster.node_messages import (
     IngressConfig,
     NodeConfig,
     Ping,
+    ProjectNetwork,
     Refused,
     RefusedReason,
     Rejoin,
@@ -353,6 +354,12 @@ class NodeStreams:
             return
         link.last_config = config
         link.put(config)
+
+    def send_networks(self, networks: tuple[ProjectNetwork, ...]) -> None:
+        """Send every node its last configuration with other networks."""
+        for node_id in self.connected_nodes():
+            if (link := self._connection_of(node_id)) is not None and link.last_config is not None:
+                self.send_node_config(node_id, replace(link.last_config, networks=networks))
 
     def send_ingress_config(self, node_id: NodeId, config: IngressConfig) -> None:
         """Send a node its proxy configuration, if it differs from the last one on its stream."""

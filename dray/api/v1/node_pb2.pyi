@@ -2333,6 +2333,7 @@ class NodeConfig(_message.Message):
     MESH_PEERS_FIELD_NUMBER: _builtins.int
     RANGE6_CIDR_FIELD_NUMBER: _builtins.int
     LOGIN_FIELD_NUMBER: _builtins.int
+    NETWORKS_FIELD_NUMBER: _builtins.int
     range6_cidr: _builtins.str
     """The current `ClusterRecord.range6_cidr`. Absent: as in `Welcome.cluster`."""
     @_builtins.property
@@ -2375,6 +2376,10 @@ class NodeConfig(_message.Message):
     def login(self) -> Global___NodeLogin:
         """The login for the node's imported projects. Absent: the node keeps what it has."""
 
+    @_builtins.property
+    def networks(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProjectNetwork]:
+        """The networks that plain containers may join, sorted by name; at most 2,000."""
+
     def __init__(
         self,
         *,
@@ -2388,16 +2393,51 @@ class NodeConfig(_message.Message):
         mesh_peers: _abc.Iterable[_state_pb2.MeshPeer] | None = ...,
         range6_cidr: _builtins.str | None = ...,
         login: Global___NodeLogin | None = ...,
+        networks: _abc.Iterable[Global___ProjectNetwork] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr", "encryption", b"encryption", "login", b"login", "range6_cidr", b"range6_cidr", "record", b"record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr", "authorities", b"authorities", "encryption", b"encryption", "gossip_seeds", b"gossip_seeds", "keyring", b"keyring", "login", b"login", "mesh_peers", b"mesh_peers", "range6_cidr", b"range6_cidr", "record", b"record", "removed_nodes", b"removed_nodes", "schedulers", b"schedulers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr", "authorities", b"authorities", "encryption", b"encryption", "gossip_seeds", b"gossip_seeds", "keyring", b"keyring", "login", b"login", "mesh_peers", b"mesh_peers", "networks", b"networks", "range6_cidr", b"range6_cidr", "record", b"record", "removed_nodes", b"removed_nodes", "schedulers", b"schedulers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__range6_cidr: _TypeAlias = _typing.Literal["range6_cidr"]  # noqa: Y015
     _WhichOneofArgType__range6_cidr: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__range6_cidr) -> _WhichOneofReturnType__range6_cidr | None: ...
 
 Global___NodeConfig: _TypeAlias = NodeConfig  # noqa: Y015
+
+@_typing.final
+class ProjectNetwork(_message.Message):
+    """A network of a project, as every node offers it to plain containers."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    INTERNAL_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The network's full name."""
+    internal: _builtins.bool
+    """The network has no outbound access."""
+    project: _builtins.str
+    """The project that defines the network; empty: all that use it declare it as external."""
+    key: _builtins.str
+    """The network's key under `networks:` in that project."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        internal: _builtins.bool = ...,
+        project: _builtins.str = ...,
+        key: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["internal", b"internal", "key", b"key", "name", b"name", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProjectNetwork: _TypeAlias = ProjectNetwork  # noqa: Y015
 
 @_typing.final
 class NotLeader(_message.Message):

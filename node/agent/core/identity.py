@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dray.addresses import HostPort
+from dray.cluster.node_messages import ProjectNetwork
 from dray.model import ClusterRecord, Epoch, GossipKey, MeshPeer, NodeRecord
 from dray.names import ClusterId, NodeId
 
@@ -37,6 +38,7 @@ class NodeConfig:
         schedulers: Addresses of all schedulers.
         removed_nodes: Nodes that an operator removed recently.
         mesh_peers: Nodes whose addresses and keys gossip cannot deliver.
+        networks: The networks that plain containers may join.
     """
 
     cluster: ClusterRecord
@@ -46,3 +48,4 @@ class NodeConfig:
     schedulers: tuple[HostPort, ...] = ()
     removed_nodes: tuple[NodeId, ...] = ()
     mesh_peers: tuple[MeshPeer, ...] = ()
+    networks: tuple[ProjectNetwork, ...] = ()

@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from dray.addresses import HostPort
+from dray.cluster.node_messages import ProjectNetwork
 from dray.convert.codec import from_bytes, to_bytes
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import (
@@ -96,6 +97,7 @@ def pack_config(config: NodeConfig) -> bytes:
         schedulers=[[at.host, at.port] for at in config.schedulers],
         removed_nodes=list(config.removed_nodes),
         mesh_peers=[_pack_value(peer) for peer in config.mesh_peers],
+        networks=[dataclasses.astuple(network) for network in config.networks],
     )
 
 
@@ -115,6 +117,10 @@ def unpack_config(data: bytes) -> NodeConfig:
             tuple(HostPort(str(host), int(port)) for host, port in fields["schedulers"]),
             tuple(NodeId(str(node_id)) for node_id in fields["removed_nodes"]),
             tuple(_unpack_value(peer, MeshPeer) for peer in fields["mesh_peers"]),
+            tuple(
+                ProjectNetwork(str(name), bool(internal), str(project), str(key))
+                for name, internal, project, key in fields["networks"]
+            ),
         )
 
 

@@ -29,7 +29,6 @@ TABLE = {
     "UUU UU UU U- U- U-U": """
         POST /swarm/init, POST /swarm/join, POST /swarm/leave, POST /swarm/update,
         POST /swarm/unlock""",
-    "UUU UU U? U- U- U-?": "POST /networks/{}/connect, POST /networks/{}/disconnect",
     "+-- +- +- +- +- +--": """
         POST /services/create, POST /networks/create, POST /secrets/create, POST /configs/create""",
     "+-- +- +? +- +- +-?": """
@@ -55,6 +54,7 @@ TABLE = {
         POST /images/prune, POST /images/{}/push, POST /images/{}/tag, DELETE /images/{},
         POST /commit, POST /build, POST /build/prune, POST /session, POST /grpc, POST /auth,
         POST /volumes/create, POST /volumes/prune, PUT /volumes/{}, DELETE /volumes/{},
+        POST /networks/{}/connect, POST /networks/{}/disconnect,
         POST /networks/prune, GET /plugins/privileges, POST /plugins/pull,
         POST /plugins/create, POST /plugins/{}/enable, POST /plugins/{}/disable,
         POST /plugins/{}/upgrade, POST /plugins/{}/push, POST /plugins/{}/set, DELETE /plugins/{},
