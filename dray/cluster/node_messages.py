@@ -36,6 +36,7 @@ from dray.model import (
     WireGuardKey,
     WitnessEvidence,
 )
+from dray.model.values import StringMap
 from dray.names import NodeId, SchedulerId, TaskId
 from dray.views.changed_files import ChangedFiles
 from dray.views.directories import HostPathReport
@@ -225,12 +226,15 @@ class FaultReport:
             whole.
         conflicts: The containers that are in the way of a service, at most 100.
         replaced_containers: The newest replaced containers that the node keeps, at most 100.
+        uncovered_programs: The paths of Compose programs that bypass imported projects, with the
+            reasons; at most 10.
     """
 
     faults: tuple[Fault, ...] = ()
     damaged_objects: tuple[DamagedObject, ...] = ()
     conflicts: tuple[ContainerConflict, ...] = ()
     replaced_containers: tuple[ReplacedContainer, ...] = ()
+    uncovered_programs: StringMap = ()
 
 
 @dataclass(frozen=True, slots=True)

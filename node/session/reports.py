@@ -215,7 +215,8 @@ class StatusReporter:
                 (part.changed, part.changed.version) for part in (faults, damaged, replaced)
             ]
             containers = damaged.reported, faults.list_conflicts(), replaced.reported
-            await send(FaultReport(tuple(faults.list_faults()), *containers))
+            programs = faults.uncovered_programs
+            await send(FaultReport(tuple(faults.list_faults()), *containers, programs))
             await wait_for_first(*(signal.wait(version) for signal, version in versions))
 
     async def _report_probe_results(self, send: SendToLeader) -> None:

@@ -947,6 +947,7 @@ class FaultReport(_message.Message):
     DAMAGED_OBJECTS_FIELD_NUMBER: _builtins.int
     CONFLICTS_FIELD_NUMBER: _builtins.int
     REPLACED_CONTAINERS_FIELD_NUMBER: _builtins.int
+    UNCOVERED_PROGRAMS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.Fault]:
         """All faults of the node; empty: none."""
@@ -963,6 +964,10 @@ class FaultReport(_message.Message):
     def replaced_containers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplacedContainer]:
         """The newest replaced containers that the node keeps, at most 100."""
 
+    @_builtins.property
+    def uncovered_programs(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """The paths of Compose programs that bypass imported projects, with the reasons; at most 10."""
+
     def __init__(
         self,
         *,
@@ -970,10 +975,11 @@ class FaultReport(_message.Message):
         damaged_objects: _abc.Iterable[Global___DamagedObject] | None = ...,
         conflicts: _abc.Iterable[Global___ContainerConflict] | None = ...,
         replaced_containers: _abc.Iterable[Global___ReplacedContainer] | None = ...,
+        uncovered_programs: _abc.Iterable[_types_pb2.StringPair] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "damaged_objects", b"damaged_objects", "faults", b"faults", "replaced_containers", b"replaced_containers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "damaged_objects", b"damaged_objects", "faults", b"faults", "replaced_containers", b"replaced_containers", "uncovered_programs", b"uncovered_programs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

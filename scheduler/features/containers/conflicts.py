@@ -1,4 +1,4 @@
-"""Describes the containers that stand in the way of a task's container."""
+"""Describes the containers and programs that stand in the way of a task's container."""
 
 from __future__ import annotations
 
@@ -15,11 +15,23 @@ from dray.views import Problem
 
 
 def list_conflict_symptoms(state: ClusterState) -> Iterator[Symptom]:
-    """Yield the containers that nodes have stopped, and those that have a task's name."""
+    """Yield killed containers, those with a task's name, and programs that bypass the plugin."""
     observed = state.leader_state.observed.nodes if state.leader_state else {}
     for node_id, observation in observed.items():
         if (record := state.snapshot.nodes.get(node_id)) is not None:
             yield from (_describe_conflict(record.name, item) for item in observation.conflicts)
+            for path, reason in observation.uncovered_programs:
+                yield _describe_uncovered_program(record.name, path, reason)
+
+
+def _describe_uncovered_program(node: str, path: str, reason: str) -> Symptom:
+    headline = f"{path} on {node} does not reach the imported projects"
+    cause = f"dray cannot stand in for this Compose: {reason}"
+    action = suggest(f"rm {shlex.quote(path)}", f"on {node}; let scripts run `docker compose`")
+    subject, message = f"{path} on {node}", f"{headline}: {cause}"
+    problem = Problem(ProblemKind.NODE, subject, "", "", node, message, action.command)
+    problem = replace(problem, headline=headline, cause=cause, actions=(action,))
+    return Symptom("conflict", 0.0, problem)
 
 
 def _describe_conflict(node: str, conflict: ContainerConflict) -> Symptom:

@@ -28,6 +28,7 @@ from dray.model import (
     NodeUsage,
     ServiceKey,
     SlotKey,
+    StringMap,
     TaskUsage,
 )
 from dray.names import TaskId
@@ -61,6 +62,7 @@ class NodeState:
     damaged_objects: tuple[DamagedObject, ...] = ()
     conflicts: tuple[ContainerConflict, ...] = ()
     replaced_containers: tuple[ReplacedContainer, ...] = ()
+    uncovered_programs: StringMap = ()
     started_kept_tasks: tuple[TaskId, ...] = ()
     overloaded_until_s: float = -math.inf  # infinite while it reports that fault
     clone_fault: Fault | None = None
@@ -130,6 +132,7 @@ class NodeState:
                 damaged_objects=self.damaged_objects,
                 conflicts=self.conflicts,
                 replaced_containers=self.replaced_containers,
+                uncovered_programs=self.uncovered_programs,
                 started_kept_tasks=self.started_kept_tasks,
                 entry=self.entry,
                 floating=self.floating,

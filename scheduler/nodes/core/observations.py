@@ -609,7 +609,8 @@ class Observations:
         self, node: NodeState, message: FaultReport, now_s: float, now_unix_s: PlannerTime
     ) -> bool:
         known = (node.faults, node.damaged_objects, node.conflicts, node.replaced_containers)
-        has_changed = FaultReport(*known) != message
+        has_changed = FaultReport(*known, node.uncovered_programs) != message
+        node.uncovered_programs = message.uncovered_programs
         node.faults, node.damaged_objects = message.faults, message.damaged_objects
         node.conflicts, node.replaced_containers = message.conflicts, message.replaced_containers
         kinds = {fault.kind for fault in message.faults}

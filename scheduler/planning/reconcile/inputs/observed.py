@@ -29,6 +29,7 @@ from dray.model import (
     ServiceKey,
     ServiceRevision,
     SlotKey,
+    StringMap,
     TaskUsage,
 )
 from dray.names import NodeId, TaskId
@@ -137,6 +138,7 @@ class NodeObservation:
     damaged_objects: tuple[DamagedObject, ...] = ()
     conflicts: tuple[ContainerConflict, ...] = ()
     replaced_containers: tuple[ReplacedContainer, ...] = ()
+    uncovered_programs: StringMap = ()
     started_kept_tasks: tuple[TaskId, ...] = ()
 
     @property
