@@ -27,8 +27,8 @@ from dray.views import (
 )
 from tests.contract.client.deploy_keys import CA
 from tests.contract.client.rig import DEADLINE_S, cluster, project_of
+from tests.contract.client.takeover_rig import Rig
 from tests.contract.client.task_callers import TASKS, service, shown_by
-from tests.contract.client.test_takeovers import Rig
 from tests.support.builders import a_node, a_slot, a_task, node_id
 
 LOGIN = "node:n2"

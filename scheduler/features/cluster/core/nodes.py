@@ -233,13 +233,10 @@ def remove_node(
     ]
     if snapshot.node_names.get(record.name) == record.node_id:
         operations.append(Delete(node_name_key(record.name)))
+    subnets = (number for number, owner in snapshot.subnets.items() if owner == record.node_id)
+    operations += (Delete(subnet_key(number)) for number in subnets)
     if login := find_node_login(snapshot, record.node_id):
         operations.append(Delete(user_key(login.name)))
-    operations += [
-        Delete(subnet_key(number))
-        for number, owner in snapshot.subnets.items()
-        if owner == record.node_id
-    ]
     nodes = {key: node for key, node in snapshot.nodes.items() if key != record.node_id}
     verdicts = {**snapshot.node_verdicts, record.node_id: verdict}
     after = dataclasses.replace(snapshot, nodes=nodes, node_verdicts=verdicts)
