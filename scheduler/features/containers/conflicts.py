@@ -27,7 +27,7 @@ def list_conflict_symptoms(state: ClusterState) -> Iterator[Symptom]:
 def _describe_uncovered_program(node: str, path: str, reason: str) -> Symptom:
     headline = f"{path} on {node} does not reach the imported projects"
     cause = f"dray cannot stand in for this Compose: {reason}"
-    action = suggest(f"rm {shlex.quote(path)}", f"on {node}; let scripts run `docker compose`")
+    action = suggest("dray compose", "in its place in scripts; then remove or rename the program")
     subject, message = f"{path} on {node}", f"{headline}: {cause}"
     problem = Problem(ProblemKind.NODE, subject, "", "", node, message, action.command)
     problem = replace(problem, headline=headline, cause=cause, actions=(action,))
