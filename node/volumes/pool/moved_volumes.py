@@ -16,6 +16,7 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
 from dray.node.runtime.docker.core.answers import EngineJson
+from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
 from dray.node.runtime.docker.core.moved_volumes import (
     build_marker_request,
@@ -79,8 +80,12 @@ class MovedVolumes:
 
     async def _create(self, name: str, project: str, key: str) -> None:
         request = build_marker_request(name, project, key)
-        options, labels = dict(request.driver_opts), dict(request.labels)
-        body = {"Name": name, "Driver": request.driver, "DriverOpts": options, "Labels": labels}
+        body: JsonObject = {
+            "Name": name,
+            "Driver": request.driver,
+            "DriverOpts": dict(request.driver_opts),
+            "Labels": dict(request.labels),
+        }
         volume = await self._client.call("POST", "/volumes/create", body=body, blames_request=True)
         if is_marker(volume):
             self._owners[name] = (project, key)
