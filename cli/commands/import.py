@@ -88,7 +88,7 @@ def _add_compose_arguments(parser: argparse.ArgumentParser) -> None:
     for flag, text in (
         ("--dry-run", "only show the plan"),
         ("--undo", "remove the project, keep its data, and start Compose's containers again"),
-        ("--finish", "remove Compose's stopped containers, which --undo needs"),
+        ("--finish", "delete Compose's saved containers, which --undo needs"),
     ):
         acting.add_argument(flag, action="store_true", help=text)
     parser.add_argument(

@@ -10,7 +10,7 @@ import shutil
 import tarfile
 from collections.abc import AsyncIterator, Buffer, Callable
 from pathlib import Path
-from typing import Final, override
+from typing import BinaryIO, Final, override
 
 from dray.convert import CHUNK_BYTES_MAX
 from dray.errors import FailedPrecondition
@@ -59,10 +59,7 @@ async def read_archive(path: Path) -> AsyncIterator[bytes]:
 def _copy(source: io.BufferedReader, path: Path, selects: Callable[[str], bool]) -> dict[str, str]:
     links = {}
     with path.open("wb") as file:
-        with (
-            tarfile.open(fileobj=source, mode="r|", stream=True) as entries,
-            tarfile.open(fileobj=file, mode="w|", stream=True) as output,
-        ):
+        with _open_stream(source, "r|") as entries, _open_stream(file, "w|") as output:
             for entry in entries:
                 name = posixpath.normpath(f"/{entry.name.lstrip('/')}")
                 if entry.issym():
@@ -77,6 +74,11 @@ def _copy(source: io.BufferedReader, path: Path, selects: Callable[[str], bool])
         file.flush()
         os.fsync(file.fileno())
     return links
+
+
+def _open_stream(file: BinaryIO, mode: str) -> tarfile.TarFile:
+    """Open an archive that keeps no list of its entries; the type stubs lack that argument."""
+    return tarfile.open(fileobj=file, mode=mode, stream=True)  # type: ignore[call-overload,no-any-return]
 
 
 class _ChunkReader(io.RawIOBase):

@@ -99,7 +99,7 @@ def build_container_request(
         config["Hostname"] = ""
     if is_joining:  # the engine refuses them, although it has added those of the image
         config["ExposedPorts"] = None
-    endpoints = {}
+    endpoints: dict[str, EngineJson] = {}
     for name, endpoint in list_networks(details).items():
         aliases = [alias for alias in endpoint.get("Aliases") or () if alias != short_id]
         kept = {key: endpoint[key] for key in _ENDPOINT_KEYS if endpoint.get(key)}

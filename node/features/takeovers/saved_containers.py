@@ -12,6 +12,7 @@ import contextlib
 import json
 import os
 import shutil
+import stat
 import tarfile
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
@@ -54,7 +55,8 @@ class SavedContainer:
         image_digests: The references by which that image can be pulled.
         networks: The engine's descriptions of its networks.
         covered_paths: See `recreation.list_covered_paths`.
-        copied_volumes: Its anonymous volumes that no task continues, and any prune would delete.
+        copied_volumes: Its anonymous volumes that no task continues, and any prune would delete;
+            each with the owner, group and mode of its directory, which no archive restores.
     """
 
     details: EngineJson
@@ -62,7 +64,7 @@ class SavedContainer:
     image_digests: list[str]
     networks: list[EngineJson]
     covered_paths: list[str]
-    copied_volumes: list[str]
+    copied_volumes: dict[str, tuple[int, int, int]]
 
 
 class SavedContainers:
@@ -143,13 +145,8 @@ class SavedContainers:
             async with engine.export(key) as chunks:
                 layer = directory / _LAYER_FILE
                 links = await archives.store_archive(chunks, layer, changed.__contains__)
-            copied = [n for n in recreation.list_anonymous_volumes(details) if n not in adopted]
-            for name in copied:
-                async with (
-                    runtime.open_volume(name) as helper,
-                    runtime.read_archive(helper, f"{HELPER_VOLUME_PATH}/.") as chunks,
-                ):
-                    await archives.store_archive(chunks, directory / f"{name}.tar", bool)
+            left = (n for n in recreation.list_anonymous_volumes(details) if n not in adopted)
+            copied = {name: await self._copy_volume(name, directory) for name in left}
         except DrayError, OSError, tarfile.TarError:
             await asyncio.to_thread(_remove_tree, directory)  # it may have filled the disk
             raise
@@ -165,6 +162,17 @@ class SavedContainers:
             copied,
         )
         await asyncio.to_thread(_write_record, directory, saved)
+
+    async def _copy_volume(self, name: str, directory: Path) -> tuple[int, int, int]:
+        runtime = self._node.runtime
+        async with (
+            runtime.open_volume(name) as helper,
+            runtime.read_archive(helper, f"{HELPER_VOLUME_PATH}/.") as chunks,
+        ):
+            await archives.store_archive(chunks, directory / f"{name}.tar", bool)
+        path = await runtime.find_volume_directory(name)
+        status = await asyncio.to_thread(os.stat, path or directory)  # empty: of another driver
+        return status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode)
 
     async def _hold_left_volumes(
         self, container: ComposeContainer, details: EngineJson, adopted: Collection[str]
@@ -235,8 +243,8 @@ class SavedContainers:
         await engine.remove(name)  # of an interrupted attempt
         for network in saved.networks:
             await self._restore_network(network)
-        for volume in saved.copied_volumes:
-            await self._restore_volume(volume, directory)
+        for volume, access in saved.copied_volumes.items():
+            await self._restore_volume(volume, directory, *access)
         image = await self._restore_tag(saved)
         body, endpoints = recreation.build_container_request(saved.details, image, successors)
         key = await engine.create(name, body)
@@ -286,7 +294,9 @@ class SavedContainers:
             with log_failure(self._node.log, "container not connected", EngineApiError):
                 await engine.connect(guest, name, {})
 
-    async def _restore_volume(self, name: str, directory: Path) -> None:
+    async def _restore_volume(
+        self, name: str, directory: Path, uid: int, gid: int, mode: int
+    ) -> None:
         runtime, marker = self._node.runtime, directory / f"{name}.restoring"
         if await runtime.volume_exists(name) and not await asyncio.to_thread(marker.exists):
             return
@@ -296,6 +306,9 @@ class SavedContainers:
         async with runtime.open_volume(name) as helper:
             chunks = archives.read_archive(directory / f"{name}.tar")
             await runtime.write_archive(helper, HELPER_VOLUME_PATH, chunks)
+        path = await runtime.find_volume_directory(name)
+        await asyncio.to_thread(os.chown, path, uid, gid)
+        await asyncio.to_thread(os.chmod, path, mode)
         await asyncio.to_thread(marker.unlink)
 
 

@@ -94,7 +94,7 @@ class ComposeEngine:
     async def create(self, name: str, body: EngineJson) -> str:
         """Create a container, and return its id."""
         created = await self._client.call(
-            "POST", "/containers/create", query={"name": name}, body=body, blames_request=True
+            "POST", "/containers/create", query={"name": name}, body={**body}, blames_request=True
         )
         return str(created["Id"])
 
@@ -140,7 +140,7 @@ class ComposeEngine:
 
     async def create_network(self, body: EngineJson) -> None:
         """Create a network."""
-        await self._client.call("POST", "/networks/create", body=body, blames_request=True)
+        await self._client.call("POST", "/networks/create", body={**body}, blames_request=True)
 
     async def remove_network(self, network_id: str) -> None:
         """Remove a network; the engine refuses one with running containers."""
@@ -149,7 +149,7 @@ class ComposeEngine:
     async def connect(self, container_id: str, network: str, endpoint: EngineJson) -> None:
         """Add a network to a container."""
         path = f"/networks/{quote_path_segment(network)}/connect"
-        body = {"Container": container_id, "EndpointConfig": endpoint}
+        body: dict[str, Any] = {"Container": container_id, "EndpointConfig": endpoint}
         await self._client.call("POST", path, body=body, blames_request=True)
 
     async def disconnect(self, container_id: str, network: str) -> None:

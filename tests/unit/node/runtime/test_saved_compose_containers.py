@@ -154,6 +154,24 @@ async def test_the_volume_of_a_service_that_was_left_out_stays_in_use(server):
     server.hold_volumes.assert_awaited_once_with("dray-keep-volumes-of-shop-db-1", ["shop_data"])
 
 
+async def test_a_pruned_anonymous_volume_returns_with_its_files_and_its_mode(server, tmp_path):
+    """No task continues that of a job."""
+    volume = tmp_path / "volume"
+    await asyncio.to_thread(volume.mkdir, 0o700)
+    server.open_volume = lambda _: contextlib.nullcontext("helper")
+    server.read_archive = lambda helper, _: server.export(helper)
+    server.write_archive, server.ensure_volume = AsyncMock(), AsyncMock(return_value=None)
+    server.find_volume_directory = AsyncMock(return_value=str(volume))
+    saved = SavedContainers(server, server, "shop", [replace(DB, adopted_volumes=ADOPTED[1:])])
+    await saved.save()
+    server.volumes.remove(ANONYMOUS)
+    await asyncio.to_thread(volume.chmod, 0o755)
+    assert (await saved.restore())[1] == []
+    assert server.ensure_volume.await_args.args[0].name == ANONYMOUS
+    assert server.write_archive.await_count == 1
+    assert (await asyncio.to_thread(volume.stat)).st_mode & 0o777 == 0o700
+
+
 async def test_an_undo_replaces_the_nodes_network_and_keeps_its_guests(server):
     """A plain container has joined the project's network since the import."""
     await server.saved.save()
