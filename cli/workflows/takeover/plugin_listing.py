@@ -100,4 +100,4 @@ def _add_paths(row: Row, project: ImportedProject) -> Row:
     if row["ConfigFiles"] == "N/A":
         return row
     paths = (resolve_source_file(project.directory, name) for name in row["ConfigFiles"].split(","))
-    return row | {"ConfigFiles": ",".join(paths)}
+    return {**row, "ConfigFiles": ",".join(paths)}
