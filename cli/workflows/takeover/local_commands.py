@@ -114,8 +114,7 @@ def _try_exec(
     """Replace the process with `docker exec`, unless the cluster should choose the container."""
     from dray.cli.commands.exec import resolve_environment
 
-    docker = shutil.which("docker", path=os.pathsep.join((*os.get_exec_path(), os.defpath)))
-    if docker is None or not args.command:
+    if (docker := shutil.which("docker")) is None or not args.command:
         return
     running = [c for c in _select(project, [(service, number)]) if c.state == "running"]
     # During an update, a replica has two containers; and the first replica may be elsewhere.

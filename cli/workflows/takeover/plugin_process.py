@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import signal
 import socket
 import time
@@ -25,6 +26,11 @@ def find_config_variables(docker_config: str, environment: Mapping[str, str]) ->
         home = os.path.expanduser("~")
         defaults = {"XDG_CONFIG_HOME": f"{home}/.config", "DOCKER_CONFIG": f"{home}/.docker"}
         variables = {name: path for name, path in defaults.items() if not environment.get(name)}
+    # cron's PATH may lack the `docker` that a job has called by its path; builds and `exec` run it.
+    docker = environment.get("DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND", "")
+    path = environment.get("PATH", os.defpath)
+    if os.path.isabs(docker) and not shutil.which("docker", path=path):
+        variables["PATH"] = f"{path}:{os.path.dirname(docker)}"
     return variables | ({"DOCKER_CONFIG": docker_config} if docker_config else {})
 
 

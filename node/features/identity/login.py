@@ -24,7 +24,8 @@ async def keep_login(node: Node, certificate: CertificateStore, changed: ChangeS
     while True:
         version, login = changed.version, node.session.login
         wait_s = None
-        if (login and login.user) or await asyncio.to_thread(NODE_LOGIN_DIRECTORY.exists):
+        is_granted = login is not None and bool(login.user)
+        if is_granted or await asyncio.to_thread(NODE_LOGIN_DIRECTORY.exists):
             faults, wait_s = {}, CHECK_INTERVAL_S
             try:
                 await _update_files(node, certificate)

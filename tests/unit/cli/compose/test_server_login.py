@@ -12,6 +12,7 @@ import pytest
 from dray.addresses import HostPort
 from dray.cli.__main__ import main
 from dray.cli.workflows.takeover import local_commands, local_containers, login, plugin_login
+from dray.cli.workflows.takeover.plugin_process import find_config_variables
 from dray.contexts import store
 from dray.contexts.saved_context import SavedContext
 from dray.errors import FailedPrecondition, UsageError
@@ -78,6 +79,13 @@ def test_only_an_answer_leaves_a_login_on_a_worker(monkeypatch, is_yes, answer, 
     except (UsageError, FailedPrecondition) as refusal:
         raised = type(refusal)
     assert (raised, "every node" in context.err.getvalue()) == (error, not is_yes)
+
+
+def test_a_docker_outside_crons_path_is_found(tmp_path):
+    """Docker's CLI tells its plugins how it was called."""
+    environment = {"HOME": "/root", "PATH": str(tmp_path)}
+    environment["DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND"] = "/snap/bin/docker"
+    assert find_config_variables("", environment) == {"PATH": f"{tmp_path}:/snap/bin"}
 
 
 def a_container(name, slot=1, state="running", created=100):
