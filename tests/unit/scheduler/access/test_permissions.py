@@ -28,7 +28,7 @@ from tests.support.rpcs import RIGHT_BY_RPC, RPC_BY_NAME
 RPCS = frozenset(cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name)
 JOINING = {"Join", "ExchangeDeployKey", "StartWebLogin", "CreateWebSession"}
 SESSIONS = {"CreateWebLink", "GetWebSession", "RemoveWebSessions"}
-MEMBERS = {"GetClusterInfo", "ListUsers", "RenewCertificate"}
+MEMBERS = {"GetClusterInfo", "IssueNodeLogin", "ListUsers", "RenewCertificate"}
 
 
 def log_in(role, projects=("shop*",), name="ann", **fields):
@@ -121,7 +121,7 @@ def test_a_deploy_key_cannot_create_users_keys_tokens_or_certificates():
 
 def test_a_task_may_call_only_the_write_rpcs_that_the_docker_api_needs():
     """None with `:ro`, or if nobody is known to have deployed it."""
-    reads = list_allowed(log_in(Role.VIEWER)) - {"ListUsers", "RenewCertificate", *SESSIONS}
+    reads = list_allowed(log_in(Role.VIEWER)) - (MEMBERS - {"GetClusterInfo"}) - SESSIONS
     task = log_in(Role.ADMIN, task_access=Access(is_read_only=False))
     assert list_allowed(task) == reads | {
         *("ApplyProject", "ApplyLargeProject", "RemoveProject", "GetConfig"),
