@@ -1,0 +1,1 @@
+"""Lets plain containers of this node join the networks of projects, as guests."""

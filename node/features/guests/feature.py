@@ -1,0 +1,56 @@
+"""Runs the network driver through which plain containers join the networks of projects."""
+
+from __future__ import annotations
+
+import contextlib
+from functools import partial
+from typing import Final
+
+from dray.daemon.failures import log_failure
+from dray.errors import DrayError
+from dray.node.agent.core.identity import NodeConfig
+from dray.node.daemon.node import Feature, Node
+from dray.node.features.guests.driver import GuestDriver
+from dray.node.features.guests.guests import Guests
+from dray.node.features.guests.networks import GuestNetworks
+from dray.node.network.docker_network import RESPONSE_TIMEOUT_S
+from dray.node.network.driver_socket import serve_driver
+from dray.node.runtime.docker.client import EngineClient
+
+RETRY_INTERVAL_S: Final = 2.0
+
+
+def declare_guests(node: Node) -> Feature:
+    """Return what the feature contributes to the daemon."""
+    path = node.settings.run_dir / "guests.json"
+    guests = Guests(path, node.network, node.dns, node.gossip, node.log)
+    driver = GuestDriver(guests)
+    engine = EngineClient(node.settings.engine_socket, answer_timeout_s=RESPONSE_TIMEOUT_S)
+    networks = GuestNetworks(engine, driver, guests, node.log)
+
+    async def apply_config(config: NodeConfig) -> None:
+        networks.set_wanted(config.networks)
+
+    return Feature(
+        loops={"guests": partial(_serve_guests, node, guests, driver, networks)},
+        apply_config=apply_config,
+        start=guests.load,
+        stop=guests.close,
+    )
+
+
+async def _serve_guests(
+    node: Node, guests: Guests, driver: GuestDriver, networks: GuestNetworks
+) -> None:
+    guests.publish()  # before gossip starts, or the other nodes would close their connections
+    await node.network.was_ready.wait()
+    async with contextlib.AsyncExitStack() as stack:
+        is_serving = False
+        while True:
+            with log_failure(node.log, "networks for plain containers not kept", DrayError):
+                if not is_serving:  # it stays while the engine restarts, and its guests with it
+                    await networks.list_networks()
+                    await stack.enter_async_context(serve_driver(driver.respond))
+                    is_serving = True
+                await networks.follow()
+            await node.clock.sleep(RETRY_INTERVAL_S)
