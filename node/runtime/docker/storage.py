@@ -206,6 +206,9 @@ async def _remove_container(client: EngineClient, container_id: str) -> None:
 # container prune` and `docker system prune`; `keep_unused` creates it again. A volume that the
 # leader has released gets none (`node/volumes/keeping.py`).
 #
+# The marker of a moved volume gets one too. Otherwise `docker volume rm` would succeed there, and a
+# script would go on as if the data were gone.
+#
 # Keepers lack the labels of tasks.
 
 
@@ -238,7 +241,9 @@ class VolumeKeepers:
             and not entry.get("Options")
         }
         names = (owned.union(external) & unused.keys()) - self._released
-        await self._keep_all(sorted(n for n in names if not unused[n].get("Options")), cluster_id)
+        prunable = {name for name in names if not unused[name].get("Options")}
+        markers = {name for name, entry in unused.items() if is_marker(entry)}
+        await self._keep_all(sorted(prunable | markers), cluster_id)
 
     async def set_released(self, cluster_id: str, names: Collection[str]) -> None:
         """Remove the keepers of these volumes, and create none for them until the next call."""
@@ -298,9 +303,9 @@ class VolumeKeepers:
 
     async def _keep(self, name: str, cluster_id: str) -> None:
         volume = None if name in self._released else await self._find("volumes", name)
-        if volume is None or volume["Driver"] != "local" or volume.get("Options"):
+        if volume is None or volume["Driver"] != "local":
             return
-        if await self._find_keeper(name):
+        if (volume.get("Options") and not is_marker(volume)) or await self._find_keeper(name):
             return
         names = [name]
         if await self._find("volumes", label_volume_name(name)):

@@ -32,6 +32,8 @@ async def test_a_marker_fails_jobs_until_the_data_returns_or_the_node_leaves(rig
         await node.do("SNAPSHOT", snapshot_id="s1")
         await demote()
         await docker("volume", "prune", "--force")
+        await node.runtime.keep_unused_volumes(CLUSTER_ID)
+        assert "in use" in (await docker("volume", "rm", "shop_db")).stderr
         assert "has moved to another node" in (await docker(*job)).stderr
         assert (await node.list_volumes(), await node.runtime.find_volume("shop_db")) == ([], None)
         with pytest.raises(NotFound):
