@@ -174,8 +174,9 @@ def plan_cleanup(
             for snapshot in stored.snapshots[-1:]
         )
         return [_remove_snapshots(stored)] if is_removed and not stored.is_writable else []
+    is_forgotten = pin.is_forgotten and not pin.running_operation  # a restore may be filling it
     if pin.node_id == node_id:
-        return list(_keep_orphan(stored)) if pin.is_forgotten else []
+        return list(_keep_orphan(stored)) if is_forgotten else []
     if _is_abandoned_clone(view, pin, node_id, stored):
         volumes, newest_id = (_name_for_node(stored),), stored.snapshots[-1].snapshot_id
         return [ReplicaCommand(ReplicaAction.DEMOTE, volumes, newest_id, suffix="unused")]
@@ -185,7 +186,7 @@ def plan_cleanup(
         and pin.volume in view.observed.nodes[pin.node_id].volumes
         and not is_copy_unreadable(view.observed.nodes, pin)
     )
-    return commands if is_present or pin.is_forgotten or not commands else None
+    return commands if is_present or is_forgotten or not commands else None
 
 
 def _keep_orphan(stored: PoolVolume) -> Iterator[ReplicaCommand]:

@@ -59,6 +59,8 @@ def test_the_replica_and_the_files_of_a_forgotten_volume_become_volumes_of_their
         commands = plan_cleanup(view, node, stored, ())
         assert [command.action for command in commands] == [first, ReplicaAction.PRUNE]
     assert plan_cleanup(view, N1, replace(stored, is_writable=True), ()) == []
+    busy = replace(view.snapshot.volume_pins[DATA], operation=VolumeOperation(step="restore"))
+    assert not any(plan_cleanup(with_pin(view, busy), node, stored, ()) for node in (N1, N2))
 
 
 @pytest.mark.parametrize("is_late", [False, True])
