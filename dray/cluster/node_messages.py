@@ -457,7 +457,7 @@ class KeptVolumeReport:
         kept: The volumes that the node protects from `docker volume prune`.
         released: The volumes that the node has released.
         removed: The volumes that a user has removed while they were released, at most 2,000.
-        replaced: Likewise, but a user has given their name to a new volume.
+        replaced: The removed volumes whose name a user has given to a new volume.
     """
 
     kept: tuple[NodeVolume, ...] = ()

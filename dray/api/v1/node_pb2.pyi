@@ -1354,7 +1354,7 @@ class KeptVolumeReport(_message.Message):
 
     @_builtins.property
     def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
-        """Likewise, but a user has given their name to a new volume."""
+        """The removed volumes whose name a user has given to a new volume."""
 
     def __init__(
         self,
