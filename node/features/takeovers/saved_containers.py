@@ -23,6 +23,7 @@ from typing import Final
 from dray.cluster.compose_names import format_displaced_name
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError, FailedPrecondition
+from dray.names import GUEST_DRIVER
 from dray.node.agent.core.compose_names import choose_other_name
 from dray.node.daemon.container_names import give_name
 from dray.node.daemon.node import Node
@@ -40,7 +41,6 @@ from dray.views import ComposeContainer
 IMPORTS_DIRECTORY: Final = "imports"  # in the node's data directory
 _RECORD_FILE: Final = "container.json"
 _LAYER_FILE: Final = "layer.tar"
-_NODE_DRIVER: Final = "dray"
 _HOLDER_PREFIX: Final = "dray-keep-volumes-of-"
 _LABEL_ANONYMOUS: Final = ("com.docker.volume.anonymous", "")
 
@@ -276,7 +276,7 @@ class SavedContainers:
         """Create a network, also in place of the one that the node has made for the project."""
         engine, name, guests = self._engine, network["Name"], list[str]()
         if existing := await engine.inspect_network(name):
-            if existing.get("Driver") != _NODE_DRIVER or _get_owner(network) != self._project:
+            if existing.get("Driver") != GUEST_DRIVER or _get_owner(network) != self._project:
                 return
             entries = await engine.list_containers()
             guests = [entry["Id"] for entry in entries if name in recreation.list_networks(entry)]
@@ -327,7 +327,7 @@ def _explain_failure(title: str) -> Iterator[None]:
 
 def _get_owner(network: EngineJson) -> str:
     """Return the project for which Compose has created a network; empty: it has not."""
-    labels = {} if network.get("Driver") == _NODE_DRIVER else network.get("Labels") or {}
+    labels = {} if network.get("Driver") == GUEST_DRIVER else network.get("Labels") or {}
     return str(labels.get(LABEL_COMPOSE_PROJECT, ""))
 
 
