@@ -18,6 +18,7 @@ from dray.cli.workflows.compose.deployed_comparison import (
 )
 from dray.cli.workflows.services.remove import finish_removal, is_removed, wait_for_local_removal
 from dray.errors import DrayError, NotFound, UsageError
+lazy from dray.cli.terminal.json_progress import report_step
 
 if TYPE_CHECKING:
     from dray.cli.workflows.services.control import ServiceControl
@@ -123,6 +124,8 @@ async def _remove_project_or_services(
                     context.warn("nothing to remove")
                     return ExitCode.CONVERGED
                 write = Write(if_revision=await _store_selected_volumes(client, local))
+            else:
+                report_step(context.err, project, "Removing")
             flags = _list_missing_flags(args, local) if local else ""
             selection = control.selection if args.volumes and flags else None
             status = await _remove_project_and_wait(
@@ -187,7 +190,6 @@ async def _remove_project_and_wait(
     flags: str,
 ) -> ExitCode:
     from dray.cli.base.connection import print_warnings
-    from dray.cli.terminal.json_progress import report_step
     from dray.cli.workflows.storage.cleanup import (
         find_unreachable_holders,
         has_kept_data,
@@ -215,7 +217,6 @@ async def _remove_project_and_wait(
                 f"{kept}; `dray volume rm` removes them"
             )
     print_warnings(context, reply.header)
-    report_step(context.err, project, "Removing")
     if args.detach:
         print(f"project {project}: stopping {pluralize(reply.tasks, 'task')}", file=context.out)
         return ExitCode.CONVERGED
@@ -229,6 +230,8 @@ async def _remove_project_and_wait(
         after = await try_fetch_inventory(client)
         count, notes = summarize_volume_removal(project, reply.volumes, before, after)
         volumes = f", {pluralize(count, 'volume')}" if count else ""
+        if count:
+            report_step(context.err, f"{project}/volumes", "Removing")
         for note in notes:
             context.warn(note)
         holders -= after.storage_by_node.keys()
