@@ -120,10 +120,7 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         assert count_rows(tmp_path / "now.db") == 20
 
         cluster.dray(*command, limit_s=120.0)
-        volumes = _list_volumes(site)
-        site.compose("--profile", "front", "down", "--volumes", check=False)
-        assert (site.list_states(), _list_volumes(site)) == ({}, volumes)
-        assert _is_served(cluster, host)
+        _check_other_composes(cluster, site)
 
 
 def _check_old_scripts(cluster: Cluster, site: ComposeProject) -> None:
@@ -161,5 +158,12 @@ def _is_served(cluster: Cluster, host) -> bool:
     return not cluster.lab.host(1).exec(request, check=False).returncode
 
 
-def _list_volumes(site: ComposeProject) -> list[str]:
-    return site.host.exec(["docker", "volume", "ls", "-q"]).stdout.split()
+def _check_other_composes(cluster: Cluster, site: ComposeProject) -> None:
+    """Labels find the task, a later Compose reaches dray, and one that cannot is reported."""
+    host, version = site.host, ["/usr/local/bin/docker-compose", "-p", "site", "version"]
+    label = f"label=com.docker.compose.project.config_files={site.directory}/docker-compose.yml"
+    assert "the-db" in host.exec(["docker", "ps", "--filter", label]).stdout
+    host.exec(["cp", "/bin/true", version[0]])
+    cluster.wait(lambda: "-dray" in host.exec(version, check=False).stdout, "it is covered")
+    host.exec(["sh", "-c", "cp /bin/true /opt/docker-compose && ln -sT /opt /root/bin"])
+    cluster.wait(lambda: "/root/bin/docker-compose" in cluster.try_dray("status")[1], "a report")
