@@ -145,7 +145,7 @@ def _add_local_path_flags(parser: argparse.ArgumentParser) -> None:
         type=_parse_place,
         dest="places",
         metavar="PATH=PLACE",
-        help="change where a read-only directory is: `copy`, or `server` for this node's own",
+        help="change where a read-only path is: `copy`, or `server` for this node's own",
     )
 
 
