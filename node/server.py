@@ -28,6 +28,7 @@ from dray.node.daemon.shutdown import shut_down
 from dray.node.features.containers.feature import declare_containers
 from dray.node.features.directories.feature import declare_directories
 from dray.node.features.floating.feature import declare_floating
+from dray.node.features.guests.feature import declare_guests
 from dray.node.features.identity.feature import declare_identity, make_clone_detector
 from dray.node.features.images.feature import declare_images
 from dray.node.features.ingress.entry import EntryState
@@ -127,6 +128,7 @@ async def _run_features(node: Node) -> None:
         declare_volumes(node),
         declare_directories(node),
         declare_networking(node),
+        declare_guests(node),
         declare_ingress(node, requests),
         entry.declare(),
         declare_floating(node, entry.is_serving),

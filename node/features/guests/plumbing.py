@@ -24,7 +24,10 @@ from dray.utils.polling import poll_blocking
 
 NETNS_POLL_INTERVAL_S: Final = 0.002
 NETNS_TIMEOUT_S: Final = 300.0
-_ROUTE_LOCALNET: Final = Path("/proc/sys/net/ipv4/conf/all/route_localnet")
+_SYSCTLS: Final = Path("/proc/sys/net/ipv4/conf/all")  # of the calling thread's namespace
+_ROUTE_LOCALNET: Final = _SYSCTLS / "route_localnet"
+# Neighbours learn each address only with its own interface, and replies may leave by another.
+_SHARED_SUBNET_SYSCTLS: Final = {"arp_ignore": "1", "arp_announce": "2", "rp_filter": "2"}
 _DELETE_TABLE: Final = f"table ip {NFT_TABLE_NAME}\ndelete table ip {NFT_TABLE_NAME}\n"
 
 
@@ -50,6 +53,8 @@ def add_further_interface(guest: Guest, layout: AddressLayout) -> None:
     """
     name = guest.container_interface
     with enter_netns(guest.netns):
+        for setting, value in _SHARED_SUBNET_SYSCTLS.items():
+            (_SYSCTLS / setting).write_text(value)
         inside = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     try:
         _run_ip(f"link set {name} netns /proc/{os.getpid()}/fd/{inside}")
