@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
-from dray.access.identity import IdentityKind
+from dray.access.identity import Identity, IdentityKind
 from dray.client import Write
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
 from dray.node.certificate.login import request_login
 from dray.scheduler.access.core.node_logins import limit_removal
+from dray.scheduler.features.projects.pipeline.calls import SchedulerCalls
+from dray.scheduler.features.projects.pipeline.guards import check_compose_volumes
 from dray.scheduler.features.takeovers import loop
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import node_key, takeover_key
@@ -27,9 +30,10 @@ from dray.views import (
 )
 from tests.contract.client.deploy_keys import CA
 from tests.contract.client.rig import DEADLINE_S, cluster, project_of
-from tests.contract.client.takeover_rig import Rig
+from tests.contract.client.takeover_rig import FILE, Rig
 from tests.contract.client.task_callers import TASKS, service, shown_by
 from tests.support.builders import a_node, a_slot, a_task, node_id
+from tests.unit.dray.compose.loading import load_project
 
 LOGIN = "node:n2"
 NODE = shown_by(CA, IdentityKind.NODE, node_id(2))
@@ -142,3 +146,13 @@ async def test_the_login_removes_only_its_projects_volumes_and_images():
         for other in ({"volumes": ("bank_data",)}, {"volumes": ("_data",)}, {"build_cache": True}):
             with pytest.raises(PermissionDenied):
                 limit_removal(rig.snapshot, LOGIN, StorageRemoval(**other), stored)
+
+
+async def test_up_after_down_does_not_take_the_nodes_volumes_for_a_laptops():
+    """The login may not ask the nodes for their data, as the check of an admin's `up` does."""
+    project = await asyncio.to_thread(load_project, FILE)
+    submission = SimpleNamespace(steps=(), compose_volumes=("shop_data",))
+    async with a_server("shop") as rig:
+        header = SimpleNamespace(caller=Identity(IdentityKind.USER, LOGIN).uri())
+        calls = SchedulerCalls(rig.made.first.app, header)
+        assert await check_compose_volumes(calls, rig.snapshot, project, submission) is None

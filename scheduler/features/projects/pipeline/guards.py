@@ -87,12 +87,14 @@ async def check_compose_volumes(
     """Refuse a new project whose services might start without data on the client's computer.
 
     The cluster adopts the volumes that `docker compose` has left on its nodes. This covers a host
-    that is no node. Single-node clusters and services that are pinned to a node are exempt.
+    that is no node. Single-node clusters, a node's login and services that are pinned to a node
+    are exempt.
 
     Raises:
         FailedPrecondition: The message names the volumes, the services and the fix.
     """
-    if project.name in snapshot.projects or len(snapshot.nodes) < 2:
+    user = snapshot.users.get(parse_user_name(calls.header.caller))
+    if project.name in snapshot.projects or len(snapshot.nodes) < 2 or (user and user.node_id):
         return None
     is_unlisted, left = ClientStep.LIST_VOLUMES in submission.steps, set(submission.compose_volumes)
     names = {v.key: v.name for v in project.volumes if is_unlisted or v.name in left}
