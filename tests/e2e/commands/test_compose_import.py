@@ -128,7 +128,7 @@ def _check_old_scripts(cluster: Cluster, site: ComposeProject) -> None:
     host = site.host
     assert host.exec(["docker", "exec", "the-db", "env"]).stdout.count("DRAY_SERVICE=db\n")
     refused = host.exec(["docker", "compose", "-p", "site", "start"], check=False)
-    assert "dray login" in refused.stderr
+    assert "no login" in refused.stderr
     labels = {"project": "site", "service": "report", "oneoff": "False"}
     flags = [f"--label=com.docker.compose.{key}={value}" for key, value in labels.items()]
     flags += ["--restart=always", "--volume=site_reports:/reports"]
