@@ -27,7 +27,7 @@ from dray.cli.parser.aliases import raise_unknown_arguments
 from dray.cli.parser.builder import build_empty_parser, import_command
 from dray.cli.parser.compose_syntax import parse_compose_words
 from dray.errors import DrayError, UsageError
-lazy from dray.cli.terminal.json_progress import JsonProgressStream
+lazy from dray.cli.terminal.json_progress import JsonProgressStream, PlainProgressStream
 
 EXAMPLES = {
     "dray compose -f prod.yaml up -d": "deploy, and return when the containers have started",
@@ -97,7 +97,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> int:
     """Run the command."""
-    if context.settings.progress != "json" or args.compose_verb in ("exec", "logs", "run"):
+    has_events = args.compose_verb not in ("exec", "logs", "run")
+    if has_events and getattr(args, "progress", None) == "plain":
+        context = replace(context, err=cast("TextIO", PlainProgressStream(context.err)))
+    if not has_events or context.settings.progress != "json":
         return _run_with_exit_code(args, context)
     stream = JsonProgressStream(context.err)
     status = _run_with_exit_code(args, replace(context, err=cast("TextIO", stream)))

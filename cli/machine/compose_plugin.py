@@ -56,7 +56,10 @@ def main(arguments: Sequence[str]) -> int:
         os.environ.update(variables)  # noqa: TID251 - for the command's settings
         run_dray = partial(_run_dray, environment=environment | variables)
         return print_all_projects(compose, projects, rest, run_dray)
-    if (project := find_project(projects, command, environment)) is None:
+    project = find_project(projects, command, environment)
+    if verb == "version" and not real:  # Ansible asks for it outside the project's directory
+        project = next(iter(projects), None)
+    if project is None:
         if not real:
             sys.stderr.write("dray: this project was not imported, and Compose is not installed\n")
             return 1

@@ -1,4 +1,4 @@
-"""Writes standard error as Compose's `--progress json` does; Ansible reads the changes from it."""
+"""Writes the events of Compose's `--progress json` and `plain`, which tell Ansible of changes."""
 
 from __future__ import annotations
 
@@ -45,6 +45,11 @@ class JsonProgressStream:
         """Write several texts."""
         self.write("".join(lines))
 
+    def write_step(self, resource: str, step: str, parent: str) -> None:
+        """Write an event."""
+        parents = {"parent_id": parent} if parent else {}
+        self.write_object({"id": resource, **parents, "status": "Working", "text": step})
+
     def write_object(self, fields: dict[str, object]) -> None:
         """Write one line of JSON."""
         print(json.dumps(fields, separators=(",", ":")), file=self._stream, flush=True)
@@ -65,11 +70,26 @@ class JsonProgressStream:
         return getattr(self._stream, name)
 
 
+class PlainProgressStream:
+    """A text stream that also takes events; Ansible asks a Compose before 2.29 for this form."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = get_raw_stream(stream)
+
+    def write_step(self, resource: str, step: str, parent: str) -> None:
+        """Write an event; this form has no word for a service."""
+        name = resource if parent else f"Container {resource.removeprefix('Service ')}"
+        print(f" {name} {step}", file=self._stream, flush=True)
+
+    def __getattr__(self, name: str) -> Any:
+        """Return what the stream behind has."""
+        return getattr(self._stream, name)
+
+
 def report_step(stream: TextIO, resource: str, step: str, *, parent: str = "") -> None:
-    """Report that a change has begun, in Compose's words, if the stream is for JSON progress."""
-    if write_object := getattr(stream, "write_object", None):
-        parents = {"parent_id": parent} if parent else {}
-        write_object({"id": resource, **parents, "status": "Working", "text": step})
+    """Report that a change has begun, in Compose's words, if the stream takes events."""
+    if write_step := getattr(stream, "write_step", None):
+        write_step(resource, step, parent)
 
 
 def report_service_steps(stream: TextIO, changes: Iterable[ServiceChange], step: str = "") -> None:

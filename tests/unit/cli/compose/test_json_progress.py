@@ -5,14 +5,18 @@ from __future__ import annotations
 import io
 import json
 
-from dray.cli.terminal.json_progress import JsonProgressStream, report_service_steps
+from dray.cli.terminal.json_progress import (
+    JsonProgressStream,
+    PlainProgressStream,
+    report_service_steps,
+)
 from dray.utils.terminal_text import escape_stream
 from dray.views import ChangeKind, ServiceChange
 
 CHANGES = [ServiceChange(kind.name.lower(), kind) for kind in ChangeKind]
 
 
-def test_only_changed_services_have_events_and_only_in_json():
+def test_only_changed_services_have_events_and_only_on_request():
     """Ansible reports a change for any of these words."""
     plain, raw = io.StringIO(), io.StringIO()
     for stream in (plain, JsonProgressStream(raw)):
@@ -25,6 +29,8 @@ def test_only_changed_services_have_events_and_only_in_json():
         "Service removed": "Removing",
     }
     assert not plain.getvalue()
+    report_service_steps(escape_stream(PlainProgressStream(plain)), CHANGES[:2])
+    assert plain.getvalue() == " Container created Creating\n"
 
 
 def test_messages_become_log_entries_and_a_failure_ends_with_an_error():
