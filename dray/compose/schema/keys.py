@@ -645,7 +645,7 @@ _NETWORK = union_of(
             "external": _EXTERNAL,
             "internal": _INTERPOLATED_BOOL,
             "attachable": mark_ignored(
-                _INTERPOLATED_BOOL, "only containers that dray runs can join its networks"
+                _INTERPOLATED_BOOL, "plain containers can join every network"
             ),
             "enable_ipv4": mark_ignored(
                 replace(_OPTIONAL_BOOL, cast="boolean"),

@@ -24,24 +24,21 @@ def declare_guests(node: Node) -> Feature:
     """Return what the feature contributes to the daemon."""
     path = node.settings.run_dir / "guests.json"
     guests = Guests(path, node.network, node.dns, node.gossip, node.log)
-    driver = GuestDriver(guests)
     engine = EngineClient(node.settings.engine_socket, answer_timeout_s=RESPONSE_TIMEOUT_S)
-    networks = GuestNetworks(engine, driver, guests, node.log)
+    networks = GuestNetworks(engine, GuestDriver(guests), guests, node.log)
 
     async def apply_config(config: NodeConfig) -> None:
         networks.set_wanted(config.networks)
 
     return Feature(
-        loops={"guests": partial(_serve_guests, node, guests, driver, networks)},
+        loops={"guests": partial(_serve_guests, node, guests, networks)},
         apply_config=apply_config,
         start=guests.load,
         stop=guests.close,
     )
 
 
-async def _serve_guests(
-    node: Node, guests: Guests, driver: GuestDriver, networks: GuestNetworks
-) -> None:
+async def _serve_guests(node: Node, guests: Guests, networks: GuestNetworks) -> None:
     guests.publish()  # before gossip starts, or the other nodes would close their connections
     await node.network.was_ready.wait()
     async with contextlib.AsyncExitStack() as stack:
@@ -50,7 +47,7 @@ async def _serve_guests(
             with log_failure(node.log, "networks for plain containers not kept", DrayError):
                 if not is_serving:  # it stays while the engine restarts, and its guests with it
                     await networks.list_networks()
-                    await stack.enter_async_context(serve_driver(driver.respond))
+                    await stack.enter_async_context(serve_driver(networks.respond))
                     is_serving = True
                 await networks.follow()
             await node.clock.sleep(RETRY_INTERVAL_S)

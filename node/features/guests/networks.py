@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import json
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from dray.cluster.node_messages import ProjectNetwork
 from dray.daemon.failures import log_failure
@@ -22,7 +22,9 @@ from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.reconnection import reconnect_network
 from dray.node.runtime.failures import EngineFailed
+from dray.node.system.signals import wait_at_most
 
+RESTORE_TIMEOUT_S: Final = 3.0  # for which the removal of one network waits for its successor
 _EVENT_FILTERS: Final = {
     "type": ["network", "container"],
     "event": ["connect", "disconnect", "destroy", "rename", "start"],
@@ -41,6 +43,8 @@ class GuestNetworks:
         self._log = log
         self._wanted: Sequence[ProjectNetwork] = ()
         self._needs_sync = asyncio.Event()
+        self._is_synced = asyncio.Event()
+        self._is_removing = False
         self._has_outdated = False  # a network waits for its last guest to leave
         self._has_restarted = False
 
@@ -49,6 +53,18 @@ class GuestNetworks:
         if networks != self._wanted:
             self._wanted = networks
             self._needs_sync.set()
+
+    async def respond(self, call: str, request: Any) -> dict[str, Any]:
+        """Answer a call to the driver; a prune returns only when its networks exist again.
+
+        The engine has freed a network's name by the time that it calls, and ignores a refusal.
+        """
+        response = await self._driver.respond(call, request)
+        if call == "DeleteNetwork" and not self._is_removing:
+            self._is_synced.clear()
+            self._needs_sync.set()
+            await wait_at_most(self._is_synced.wait(), RESTORE_TIMEOUT_S)
+        return response
 
     async def list_networks(self) -> list[EngineJson]:
         """Return all networks of the engine, and tell the driver of its own."""
@@ -81,11 +97,11 @@ class GuestNetworks:
             self._has_outdated = bool(outdated)
             created = {network.name: await self._create(network) for network in missing}
             for network_id in outdated:
-                with contextlib.suppress(EngineApiError):  # it has guests, or is gone
-                    path = f"/networks/{network_id}"
-                    await self._client.call("DELETE", path, blames_request=True)
+                await self._remove(network_id)
             if created := {name: new_id for name, new_id in created.items() if new_id}:
                 await self._reconnect_stopped(created)
+            if not self._needs_sync.is_set():
+                self._is_synced.set()
             if not self._has_restarted:
                 await self._restart_failed()
                 self._has_restarted = True
@@ -99,6 +115,14 @@ class GuestNetworks:
             )
             return str(new["Id"])
         return ""
+
+    async def _remove(self, network_id: str) -> None:
+        self._is_removing = True
+        try:
+            with contextlib.suppress(EngineApiError):  # it has guests, or is gone
+                await self._client.call("DELETE", f"/networks/{network_id}", blames_request=True)
+        finally:
+            self._is_removing = False
 
     async def _reconnect_stopped(self, ids_by_name: dict[str, str]) -> None:
         """Move stopped containers to the successors of pruned networks: they store the old id."""

@@ -37,7 +37,6 @@ DIFFERENCES: Final[dict[str, Difference]] = {
         ("- exit 1", "- only updates to Labels", "+ exit 0"),
     ),
     "last service": Difference("last service also removes its networks", ("- $N_default",)),
-    "attachable": Difference("Standalone containers cannot join", ("- exit 0", "+ exit 125")),
     "subnet": Difference(
         "`docker network create --subnet` is refused", ("- exit 0", "- <id>", "+ exit 1")
     ),

@@ -160,7 +160,7 @@ def networks(shell: Shell) -> None:
     members = "'{{range .Containers}}{{println .Name}}{{end}}'"
     shell.run(f"{inspect} {members} | grep -v endpoint | grep -c $N")
     shell.fails("docker network rm $N", "in use")
-    shell.run("docker run --rm --network $N $IMAGE true", differs="attachable")
+    shell.run("docker run --rm --network $N $IMAGE true")
     shell.run("$UPDATE -d --network-rm $N $N; field .Spec.TaskTemplate.Networks")
     shell.run("docker service rm $N")
     shell.until("docker network rm $N >/dev/null; docker network ls -q -f name=$N | wc -l", "0")
