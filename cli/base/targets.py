@@ -216,6 +216,13 @@ def read_variables(args: argparse.Namespace, context: Context) -> Mapping[str, s
         return dict(context.settings.environment)
 
 
+def resolve_environment(args: argparse.Namespace, context: Context) -> tuple[str, ...]:
+    """Return the variables of `-e`; a bare name takes its value from here, if it has one."""
+    known = {} if all("=" in entry for entry in args.env) else read_variables(args, context)
+    entries = (f"{entry}={known[entry]}" if entry in known else entry for entry in args.env)
+    return tuple(entry for entry in entries if "=" in entry)
+
+
 def find_compose_file(args: argparse.Namespace, context: Context) -> CanonicalProject | None:
     """Return the Compose file if it has named the project or `-f` names it, and it is valid."""
     if not is_named_by_file(args) and (not args.files or "-" in args.files):

@@ -12,7 +12,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.base.context import Context
-from dray.cli.base.targets import add_index_flag, add_project_flags, parse_replica, read_variables
+from dray.cli.base.targets import (
+    add_index_flag,
+    add_project_flags,
+    parse_replica,
+    resolve_environment,
+)
 from dray.errors import FailedPrecondition, NotFound, UsageError
 
 if TYPE_CHECKING:
@@ -124,13 +129,6 @@ async def _run_detached(client: Client, start: ExecStart) -> int:
                         reason = last_output.decode(errors="replace").strip()
                         raise FailedPrecondition(f"cannot run {start.command[0]}: {reason}")
     return 0
-
-
-def resolve_environment(args: argparse.Namespace, context: Context) -> tuple[str, ...]:
-    """Return the variables of `-e`; a bare name takes its value from here, if it has one."""
-    known = {} if all("=" in entry for entry in args.env) else read_variables(args, context)
-    entries = (f"{entry}={known[entry]}" if entry in known else entry for entry in args.env)
-    return tuple(entry for entry in entries if "=" in entry)
 
 
 def _build_exec_request(args: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:

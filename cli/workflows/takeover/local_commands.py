@@ -15,7 +15,12 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.targets import parse_replica, parse_services, resolve_project
+from dray.cli.base.targets import (
+    parse_replica,
+    parse_services,
+    resolve_environment,
+    resolve_project,
+)
 from dray.contexts.saved_context import NODE_CONTEXT
 from dray.errors import DrayError
 from dray.machine.compose_plugin import ComposePlugin, ImportedProject
@@ -112,8 +117,6 @@ def _try_exec(
     project: ImportedProject, service: str, number: int, args: argparse.Namespace, context: Context
 ) -> None:
     """Replace the process with `docker exec`, unless the cluster should choose the container."""
-    from dray.cli.commands.exec import resolve_environment
-
     if (docker := shutil.which("docker")) is None or not args.command:
         return
     running = [c for c in _select(project, [(service, number)]) if c.state == "running"]
