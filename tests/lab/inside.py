@@ -179,16 +179,17 @@ def mount_machine_disk(directory: str, shared: list[str]) -> None:
     layers = tuple(f"{layer}/" for layer in INSTALL_DIRECTORIES)
     # A layer would keep what the host writes to these, and hide one that is a mount.
     covered = {path: os.open(path, os.O_PATH) for path in shared if path.startswith(layers)}
+    # An import changes the Docker plugins of all users, whose homes can be anywhere. They are
+    # looked up first, because a layer misses what a test later puts into a home that it has seen.
+    configs = {os.path.realpath(f"{user.pw_dir}/.docker") for user in pwd.getpwall()}
+    configs = {path for path in configs if os.path.isdir(path) and not path.startswith(layers)}
     mount_disk(directory, "")
     for path, descriptor in covered.items():
         os.makedirs(path, exist_ok=True)
         mount(f"/proc/self/fd/{descriptor}", path, flags=MS_BIND | MS_REC)
         os.close(descriptor)
-    # An import changes the Docker plugins of all users, whose homes can be anywhere.
-    for user in pwd.getpwall():
-        config = os.path.realpath(f"{user.pw_dir}/.docker")
-        if os.path.isdir(config) and not config.startswith(layers):
-            mount("tmpfs", config, "tmpfs")
+    for config in configs:
+        mount("tmpfs", config, "tmpfs")
 
 
 def mount_disk(directory: str, root: str) -> None:
