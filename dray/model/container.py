@@ -324,7 +324,6 @@ class ContainerSpec:
         domainname: As the file says it.
         labels: Labels of the container.
         annotations: OCI annotations.
-        umask: The permission bits that new files do not get; None: the runtime's default.
         init: Run a small init as PID 1; None: the engine's default.
         tty: Give it a terminal.
         stdin_open: Keep its standard input open.
@@ -352,6 +351,7 @@ class ContainerSpec:
         engine_socket: Docker's socket among its mounts is that of the node's engine, not the
             cluster's.
         read_metrics: The node serves the cluster's metrics on 127.0.0.1:7408 in the container.
+        umask: The permission bits that new files do not get; None: the runtime's default.
     """
 
     image: ImageOptions
@@ -365,7 +365,6 @@ class ContainerSpec:
     domainname: str = ""
     labels: StringMap = ()
     annotations: StringMap = ()
-    umask: int | None = None
     init: bool | None = None
     tty: bool = False
     stdin_open: bool = False
@@ -390,3 +389,4 @@ class ContainerSpec:
     placeholders: bool = False
     engine_socket: bool = False
     read_metrics: bool = False
+    umask: int | None = None
