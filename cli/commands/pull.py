@@ -1,8 +1,8 @@
 """Pull the images that the tags of services name now, without restarting anything.
 
 The nodes that run the services get the images, and the next `dray up` or `dray run` uses them,
-also after `dray down`. If an image cannot be pulled, its tag keeps its meaning, and the exit status
-is 1.
+also after `dray down`. On a node, it moves the tags there, as `docker pull` does. If an image
+cannot be pulled, its tag keeps its meaning, and the exit status is 1.
 """
 
 from __future__ import annotations
