@@ -50,7 +50,7 @@ def main(arguments: Sequence[str]) -> int:
     variables = plugin_process.find_config_variables(docker.config, environment)
     verb, *rest = _parse_compose_flags(command).rest or [""]
     if verb == "ls" and projects and not {"-h", "--help"} & set(rest):
-        from dray.cli.workflows.takeover.plugin_listing import print_all_projects
+        from dray.cli.machine.plugin_listing import print_all_projects
 
         compose = [real, *words[: len(words) - len(rest)]] if real else []
         os.environ.update(variables)  # noqa: TID251 - for the command's settings
