@@ -47,7 +47,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "-v",
         "--volumes",
         action="store_true",
-        help="also delete its volumes, except external ones and local directories",
+        help="also delete its volumes, except external or hand-made ones and local directories",
     )
     parser.add_argument(
         "--remove-orphans",

@@ -339,6 +339,8 @@ class NodeVolume:
         is_unused: For an anonymous volume: its slot now runs on this node without it.
         is_local_plugin: The volume's driver is a plugin whose scope is not global, so other nodes
             may lack its data.
+        is_from_compose: For an adopted volume: it has the label of a Compose project with its
+            project's name.
     """
 
     project: str
@@ -354,6 +356,7 @@ class NodeVolume:
     is_releasable: bool = False
     is_unused: bool = False
     is_local_plugin: bool = False
+    is_from_compose: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,6 +46,7 @@ from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
     is_adopted,
+    is_from_compose,
     read_last_used_unix_s,
 )
 from dray.node.runtime.interface import Runtime, Volume
@@ -331,6 +332,7 @@ def _to_node_volume(volume: Volume) -> NodeVolume:
         volume.created_unix_s,
         read_last_used_unix_s(volume),
         is_adopted=is_adopted(volume),
+        is_from_compose=is_from_compose(volume),
         is_local_plugin=volume.is_local_plugin,
     )
 

@@ -236,6 +236,13 @@ scaling-up-updates:
   reason: a service has one definition, and scripts use these flags to deploy without downtime
   says: replaced
 
+kept-volume-fails-down:
+  scope: commands
+  compose: "`down -v` keeps a volume that you have created with `docker`, and succeeds"
+  dray: keeps it too, but `dray compose down` fails; `dray volume rm` removes it
+  reason: a script would go on as if the project were empty
+  says: did not create its data
+
 ls-has-relative-paths:
   scope: commands
   compose: "`ls` has the absolute paths of the Compose files"

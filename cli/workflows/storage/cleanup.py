@@ -124,7 +124,7 @@ def summarize_volume_removal(
                 command = f"dray volume rm {project}/{volume.key} --node {node}"
                 cause = f"it is a stale copy; `{command}` removes it"
             elif volume.name in requested:
-                cause = "it does not belong to this project; `dray volume rm` removes it"
+                cause = "this project did not create its data; `dray volume rm` removes it"
             elif volume.project == project:
                 cause = "no selected service uses it, or another project declares it"
             else:

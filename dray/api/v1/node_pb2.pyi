@@ -1396,6 +1396,7 @@ class NodeVolume(_message.Message):
     IS_RELEASABLE_FIELD_NUMBER: _builtins.int
     IS_UNUSED_FIELD_NUMBER: _builtins.int
     IS_LOCAL_PLUGIN_FIELD_NUMBER: _builtins.int
+    IS_FROM_COMPOSE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     key: _builtins.str
@@ -1424,6 +1425,8 @@ class NodeVolume(_message.Message):
     """For an anonymous volume: its slot now runs on this node without it."""
     is_local_plugin: _builtins.bool
     """The volume's driver is a plugin whose scope is not global, so other nodes may lack its data."""
+    is_from_compose: _builtins.bool
+    """For an adopted volume: it has the label of a Compose project with its project's name."""
     def __init__(
         self,
         *,
@@ -1440,10 +1443,11 @@ class NodeVolume(_message.Message):
         is_releasable: _builtins.bool = ...,
         is_unused: _builtins.bool = ...,
         is_local_plugin: _builtins.bool = ...,
+        is_from_compose: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "has_database", b"has_database", "is_adopted", b"is_adopted", "is_dispensable", b"is_dispensable", "is_local_plugin", b"is_local_plugin", "is_releasable", b"is_releasable", "is_unreadable", b"is_unreadable", "is_unused", b"is_unused", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "has_database", b"has_database", "is_adopted", b"is_adopted", "is_dispensable", b"is_dispensable", "is_from_compose", b"is_from_compose", "is_local_plugin", b"is_local_plugin", "is_releasable", b"is_releasable", "is_unreadable", b"is_unreadable", "is_unused", b"is_unused", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -31,6 +31,7 @@ LABEL_VOLUME_IN_PLACE: Final = "dray.in-place"  # the host's directory that is i
 LABEL_VOLUME_FIRST_USED: Final = "dray.first-used"  # of anonymous volumes; Unix seconds
 LABEL_VOLUME_LAST_USED: Final = "dray.last-used"  # of anonymous volumes; Unix seconds
 
+_LABEL_COMPOSE: Final = "com.docker.compose.project"
 _LABEL_STACK: Final = "com.docker.stack.namespace"
 _NAMED_MOUNT_KINDS: Final = (MountKind.VOLUME, MountKind.CLUSTER)
 
@@ -190,6 +191,12 @@ def is_foreign(volume: Volume, project: str, cluster_id: ClusterId) -> bool:
 def is_adopted(volume: Volume) -> bool:
     """Return whether a volume's project has taken it over; `dray leave` never deletes it."""
     return LABEL_VOLUME_ADOPTED in dict(volume.labels)
+
+
+def is_from_compose(volume: Volume) -> bool:
+    """Return whether a volume is adopted, and has the label of Compose's project of that name."""
+    labels = dict(volume.labels)
+    return is_adopted(volume) and labels.get(_LABEL_COMPOSE) == labels.get(LABEL_VOLUME_PROJECT)
 
 
 def find_in_place_directory(volume: Volume) -> str:

@@ -120,7 +120,9 @@ class NodeState:
                 },
                 has_reported_all_volumes=self.has_all_volumes,
                 unreadable_volumes=frozenset(n for n, v in self.volumes.items() if v.is_unreadable),
-                adopted_volumes=frozenset(n for n, v in self.volumes.items() if v.is_adopted),
+                adopted_volumes={
+                    n: v.is_from_compose for n, v in self.volumes.items() if v.is_adopted
+                },
                 database_volumes=frozenset(n for n, v in self.volumes.items() if v.has_database),
                 kept_volumes=self.kept_volumes,
                 layers={layer.task_id: layer for layer in self.layers or ()},

@@ -31,7 +31,11 @@ from dray.scheduler.planning.reconcile.actions import (
     VolumeRemoval,
 )
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import index_anonymous_volumes
-from dray.scheduler.planning.reconcile.data.copies import current_copy, is_copy_gone
+from dray.scheduler.planning.reconcile.data.copies import (
+    current_copy,
+    is_copy_gone,
+    is_created_by_compose,
+)
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.volume_claims import (
     VolumeClaims,
@@ -39,6 +43,7 @@ from dray.scheduler.planning.reconcile.volume_claims import (
     list_releasing_nodes,
 )
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.templates.swarm import could_expand_to, has_placeholders
 
 VOLUME_REMOVAL_RETRY_S: Final = 5.0  # how often a node is told to remove a volume
@@ -214,12 +219,20 @@ def _remaining_volumes(
 def _must_stay(context: PlanningContext, node_id: NodeId, project: str, volume: str) -> bool:
     """Return whether a node has a volume that it must not be asked to remove.
 
-    It would never remove one with another project's label.
+    It would never remove one with another project's label. As under Compose, a named volume that a
+    user has created stays too; after a failover only its pin shows that.
     """
     node = context.node_observation(node_id)
     if node is None or volume not in node.volumes:
         return False
-    return node.volume_keys.get(volume, (project,))[0] != project
+    owner, key = node.volume_keys.get(volume, (project, ""))
+    if owner != project or parse_anonymous_key(key):
+        return owner != project
+    pin = context.snapshot.volume_pins.get(VolumeKey(project, volume))
+    if pin is None:
+        return not node.adopted_volumes.get(volume, True)
+    is_adopted = pin.is_adopted or volume in node.adopted_volumes
+    return is_adopted and not is_created_by_compose(node, pin)
 
 
 def _is_volume_state_unknown(context: PlanningContext, pin: VolumePin) -> bool:

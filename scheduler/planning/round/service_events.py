@@ -264,7 +264,12 @@ def _describe_pin_change(
 ) -> tuple[EventLevel, str, str] | None:
     """Return the level, the reason and the text of a change; None: it is not worth an event."""
     if new.generation > old.generation:
-        if old.is_forgotten or (new.replication and new.replication.promotions):
+        is_removed_by_user = new.node_id == old.node_id and old.is_made and not new.is_made
+        if (
+            old.is_forgotten
+            or is_removed_by_user
+            or (new.replication and new.replication.promotions)
+        ):
             return None  # its event was stored with it
         left = "was removed" if old.is_removed else "is stale now"
         previous = f"its copy on {old_node} {left}"

@@ -357,7 +357,7 @@ class VolumePin:
         replication: None: this copy was never replicated.
         operation: The running operation on it, or the last one; None: there was none.
         is_external: The project has only found the volume there, and does not own it.
-        is_adopted: The project took the data over, so `dray leave` never deletes it.
+        is_adopted: The project took the data over, so only `is_from_compose` lets it be deleted.
         unused_copy_node_ids: Other nodes that have a database of this name which no project uses.
         host_path: The host's directory that became this volume in place; empty: none.
         anonymous_key: Of an anonymous volume that its replica needs: SERVICE.SLOT.TASK@PATH.
@@ -366,6 +366,7 @@ class VolumePin:
         first_pinned_unix_s: When its data was first pinned, if another copy has replaced that one;
             otherwise 0.
         is_forgotten: It `is_removed` because a user has removed it with Docker, on `node_id`.
+        is_from_compose: It `is_adopted`, and Compose created it for this project.
     """
 
     project: str
@@ -390,6 +391,7 @@ class VolumePin:
     left_node_id: NodeId | None = None
     first_pinned_unix_s: float = 0.0
     is_forgotten: bool = False
+    is_from_compose: bool = False
 
     @property
     def running_operation(self) -> VolumeOperation | None:

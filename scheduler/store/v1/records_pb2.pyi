@@ -833,6 +833,7 @@ class VolumePin(_message.Message):
     LEFT_NODE_ID_FIELD_NUMBER: _builtins.int
     FIRST_PINNED_UNIX_S_FIELD_NUMBER: _builtins.int
     IS_FORGOTTEN_FIELD_NUMBER: _builtins.int
+    IS_FROM_COMPOSE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -858,7 +859,7 @@ class VolumePin(_message.Message):
     is_external: _builtins.bool
     """The project has only found the volume there, and does not own it."""
     is_adopted: _builtins.bool
-    """The project took the data over, so `dray leave` never deletes it."""
+    """The project took the data over, so only `is_from_compose` lets it be deleted."""
     host_path: _builtins.str
     """The host's directory that became this volume in place; empty: none."""
     anonymous_key: _builtins.str
@@ -871,6 +872,8 @@ class VolumePin(_message.Message):
     """When its data was first pinned, if another copy has replaced that one; otherwise 0."""
     is_forgotten: _builtins.bool
     """It `is_removed` because a user has removed it with Docker, on `node_id`."""
+    is_from_compose: _builtins.bool
+    """It `is_adopted`, and Compose created it for this project."""
     @_builtins.property
     def stale_copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeCopy]:
         """Replaced copies that may still exist, oldest first, at most 64."""
@@ -912,10 +915,11 @@ class VolumePin(_message.Message):
         left_node_id: _builtins.bytes = ...,
         first_pinned_unix_s: _builtins.float = ...,
         is_forgotten: _builtins.bool = ...,
+        is_from_compose: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation", "operation", b"operation", "replication", b"replication"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "anonymous_key", b"anonymous_key", "export", b"export", "first_pinned_unix_s", b"first_pinned_unix_s", "generation", b"generation", "host_path", b"host_path", "is_adopted", b"is_adopted", "is_external", b"is_external", "is_forgotten", b"is_forgotten", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "left_host_path", b"left_host_path", "left_node_id", b"left_node_id", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "unused_copy_node_ids", b"unused_copy_node_ids", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "anonymous_key", b"anonymous_key", "export", b"export", "first_pinned_unix_s", b"first_pinned_unix_s", "generation", b"generation", "host_path", b"host_path", "is_adopted", b"is_adopted", "is_external", b"is_external", "is_forgotten", b"is_forgotten", "is_from_compose", b"is_from_compose", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "left_host_path", b"left_host_path", "left_node_id", b"left_node_id", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "unused_copy_node_ids", b"unused_copy_node_ids", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015

@@ -244,11 +244,12 @@ compose-rm-frees-the-volume:
     - compose up -d; compose exec -T db touch /data/old
     - compose rm -sf db >&2 && docker volume rm ${PROJECT}_data >&2 && compose up -d && compose exec -T db ls /data
 
-compose-down-deletes-a-volume-from-before:
+compose-down-keeps-a-volume-from-before:
   compose: {services: {db: {<<: *idle, volumes: ["data:/data"], deploy: {placement: {constraints: [node.hostname == host1]}}}}, volumes: {data: {}}}
   steps:
     - docker run --rm -v ${PROJECT}_data:/data dray-test/busybox:1 touch /data/old; compose up -d
-    - compose down -v && ! docker volume inspect ${PROJECT}_data >/dev/null
+    - {do: compose down -v, differs: {kept-volume-fails-down: [exit]}}
+    - docker volume rm ${PROJECT}_data >&2
 
 compose-follows-a-rebuild-outside-the-file:
   compose: {services: {web: {init: true, command: [sleep, "9999"], image: "${PROJECT}-app", deploy: {placement: {constraints: [node.hostname == host1]}}}}}

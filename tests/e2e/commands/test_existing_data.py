@@ -41,7 +41,8 @@ def test_an_adopted_volume_waits_for_its_old_container_and_survives_down(cluster
     host = cluster.lab.host(1)
     cluster.dray("down", "-p", "heir", "--volumes", "--timeout", "60s")
     listed = host.exec(["docker", "volume", "ls", "-qf", "name=heir_"]).stdout
-    assert listed.split() == []
+    assert listed.split() == ["heir_data"]
+    host.exec(["docker", "volume", "rm", "heir_data"])
 
 
 @pytest.mark.timeout(300)

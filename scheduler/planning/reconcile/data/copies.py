@@ -46,7 +46,14 @@ def pin_volume_to_node(
         stale_copies=tuple(stale[-STALE_COPIES_MAX:]),
         anonymous_key=old.anonymous_key,
         is_adopted=old.is_adopted and is_made,  # an empty start makes the project's own volume
+        is_from_compose=old.is_from_compose and is_made,
     )
+
+
+def is_created_by_compose(node: NodeObservation | None, pin: VolumePin) -> bool:
+    """Return whether Compose created an adopted volume; dray gives its label to every copy."""
+    has_label = node is not None and node.adopted_volumes.get(pin.volume, False)
+    return pin.is_from_compose or (has_label and pin.generation == 1)
 
 
 def _inherit_place(pin: VolumePin, old: VolumePin) -> VolumePin:

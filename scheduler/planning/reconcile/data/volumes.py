@@ -45,6 +45,7 @@ from dray.scheduler.planning.reconcile.data.anonymous_volumes import (
 )
 from dray.scheduler.planning.reconcile.data.copies import (
     is_copy_gone,
+    is_created_by_compose,
     is_known_to_have_no_copy,
     is_node_lost,
     nodes_with_stale_copy,
@@ -553,6 +554,8 @@ def _pin_updates(context: PlanningContext, pins: list[VolumePin]) -> Iterator[Ve
             yield StoreVerdict(replace(pin, is_external=False), "it is no longer external")
         elif _is_newly_adopted(node, pin):
             yield StoreVerdict(replace(pin, is_made=True, is_adopted=True), "its node adopted it")
+        elif pin.is_adopted and not pin.is_from_compose and is_created_by_compose(node, pin):
+            yield StoreVerdict(replace(pin, is_from_compose=True), "Compose has created it")
         elif is_reported and not pin.is_made and not pin.is_removed:
             yield StoreVerdict(replace(pin, is_made=True), "its node has it")
         elif pin.is_given_up and node is not None and node.condition is NodeCondition.READY:

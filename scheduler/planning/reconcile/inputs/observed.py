@@ -87,7 +87,7 @@ class NodeObservation:
         floating: Its floating addresses; None: it has not reported them.
         layers: Its tasks whose containers hold a database, or cannot be inspected.
         unreadable_volumes: Those of `volumes` whose files its storage pool cannot provide.
-        adopted_volumes: Those of `volumes` that are adopted.
+        adopted_volumes: Those of `volumes` that are adopted, and whether each has Compose's label.
         database_volumes: Those of `volumes` in which it has seen the files of a database.
         has_reported_layers: It has inspected its containers since it connected.
     """
@@ -125,7 +125,7 @@ class NodeObservation:
     layers: Mapping[TaskId, TaskLayer] = field(default_factory=dict)
     host_paths: tuple[HostPathReport, ...] = ()
     unreadable_volumes: frozenset[str] = frozenset()
-    adopted_volumes: frozenset[str] = frozenset()
+    adopted_volumes: Mapping[str, bool] = field(default_factory=dict)
     database_volumes: frozenset[str] = frozenset()
     has_reported_layers: bool = False
     latest_anonymous_volumes: Mapping[SlotKey, Mapping[str, NodeVolume]] = field(

@@ -20,7 +20,7 @@ from tests.support.fakes.runtime import FakeRuntime
 
 @pytest.mark.parametrize("adoption", ["true", ADOPTED_COPY])
 async def test_an_adopted_volume_goes_with_its_project(adoption):
-    """As under Compose, it does not matter who has created it; another project's stays."""
+    """The leader decides which adopted ones go; another project's stays."""
     engine = FakeEngine(lambda: 0.0)
     runtime, handled = FakeRuntime(engine), asyncio.Event()
     labels = dict(build_adoption_labels(CLUSTER, "shop", "data"))

@@ -161,9 +161,16 @@ def test_a_volume_that_is_no_longer_declared_keeps_its_pin() -> None:
     assert [type(verdict) for verdict in plan.verdicts] == [DeleteProject]
 
 
-def test_an_adopted_volume_is_removed_with_its_project() -> None:
-    """Compose deletes the volumes that it had created before an import."""
-    nodes = dict(having({"shop_data"}, set()).nodes)
-    nodes[node_id(1)] = replace(nodes[node_id(1)], adopted_volumes=frozenset({"shop_data"}))
-    plan = plan_of(removing(pins=(replace(PIN, is_adopted=True),)), ObservedState(nodes))
-    assert [removal.node_id for removal in plan.volume_removals] == [node_id(1)]
+@pytest.mark.parametrize("is_from_compose", [False, True])
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_an_adopted_volume_is_removed_only_if_compose_created_it(
+    is_from_compose, has_moved
+) -> None:
+    """Compose keeps one that a user has created. Any copy that dray makes has Compose's label."""
+    pin = replace(PIN, is_adopted=True)
+    if has_moved:
+        pin = replace(pin, generation=2, is_from_compose=is_from_compose)
+    nodes, adopted = dict(having({"shop_data"}, set()).nodes), has_moved or is_from_compose
+    nodes[node_id(1)] = replace(nodes[node_id(1)], adopted_volumes={"shop_data": adopted})
+    plan = plan_of(removing(pins=(pin,)), ObservedState(nodes))
+    assert bool(plan.volume_removals) == is_from_compose
