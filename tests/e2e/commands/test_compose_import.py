@@ -130,6 +130,7 @@ def _check_old_scripts(cluster: Cluster, site: ComposeProject) -> None:
     refused = host.exec(["docker", "compose", "-p", "site", "start"], check=False)
     assert "no login" in refused.stderr
     labels = {"project": "site", "service": "report", "oneoff": "False"}
+    labels["project.working_dir"] = site.directory
     flags = [f"--label=com.docker.compose.{key}={value}" for key, value in labels.items()]
     flags += ["--restart=always", "--volume=site_reports:/reports"]
     host.exec(["docker", "run", "-d", *flags, "dray-test/busybox:1", "sleep", "1d"])
