@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.differential.compare import find_faults
 from tests.differential.observe import COMPOSE_LABELS, DRAY_LABELS, Observer, describe_changes
 from tests.differential.runner import Program, Shell, format_transcript
-from tests.differential.scenario import load_recording
+from tests.differential.scenario import load_differences, load_recording
 from tests.e2e.cluster import DRAY
 from tests.e2e.hosts import COMMAND_LIMIT_S, machines
 from tests.lab.errors import LabError
@@ -36,6 +36,7 @@ class Verdict(StrEnum):
     """How a script's outcome compares with the one under Compose."""
 
     SAME = "same"
+    DELIBERATE = "deliberate"
     LOUD = "loud"
     SILENT = "silent"
     NOT_RUN = "not run"
@@ -142,12 +143,15 @@ def judge_scenario(server, scenario):
     """Run a scenario, and return its verdict and a report of the differences."""
     expected = load_recording(scenario)
     assert expected is not None, f"run `python -m tests.differential {scenario.name}` to record it"
+    differences = load_differences()
+    if server.stage is Stage.COMPOSE:
+        scenario = scenario.drop_differences(differences)
     try:
         actual, outputs = run_on_server(server, scenario)
     except LabError as error:
         return Verdict.NOT_RUN, str(error)
-    if not (faults := find_faults(scenario, expected, actual, outputs, {})):
-        return Verdict.SAME, ""
+    if not (faults := find_faults(scenario, expected, actual, outputs, differences)):
+        return Verdict.DELIBERATE if scenario.differences else Verdict.SAME, ""
     report = "\n".join([*faults, format_transcript(scenario, outputs)])
     return classify_difference(scenario, expected, actual), report
 
@@ -163,4 +167,6 @@ def classify_difference(scenario, expected, actual):
 
 def is_accepted(verdict, stage):
     """Return whether a verdict passes; after a move, a script may fail."""
-    return verdict is Verdict.SAME or (verdict is Verdict.LOUD and stage is Stage.MOVED)
+    if verdict is Verdict.LOUD:
+        return stage is Stage.MOVED
+    return verdict in (Verdict.SAME, Verdict.DELIBERATE)

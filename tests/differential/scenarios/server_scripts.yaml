@@ -217,7 +217,7 @@ server-19-scale-up-and-remove-old:
         docker stop $old; docker rm $old
         docker compose up -d --no-deps --scale app=1 --no-recreate app
         reload app
-    - cat seen
+    - {do: cat seen, differs: {scaling-up-updates: [containers]}}
 
 # atshelchin/sndra-link, deploy-zero-downtime.sh
 server-20-build-one-service:
