@@ -157,6 +157,8 @@ class Guests:
             with log_failure(self._log, "DNS of a former guest not restored", DrayError):
                 await asyncio.to_thread(plumbing.restore_dns, guest.netns)
         await asyncio.to_thread(plumbing.delete_veth, guest)
+        if siblings:
+            await asyncio.to_thread(plumbing.restore_routes, guest.netns, self.layout)
         await self._store()
         for sibling in siblings:
             await self._attach(sibling)

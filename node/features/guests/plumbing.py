@@ -49,7 +49,7 @@ def delete_veth(guest: Guest) -> None:
 def add_further_interface(guest: Guest, layout: AddressLayout) -> None:
     """Move a guest's veth into a running container that has another one on the same subnet.
 
-    The engine refuses that. The routes take over if the container's first interface goes.
+    The engine refuses that.
     """
     name = guest.container_interface
     with enter_netns(guest.netns):
@@ -64,11 +64,15 @@ def add_further_interface(guest: Guest, layout: AddressLayout) -> None:
         _run_ip(
             f"address add {guest.address}/{layout.subnet.partition('/')[2]} dev {name}",
             f"link set {name} up",
-            *(
-                f"route append {cidr} via {layout.gateway} dev {name} metric 1"
-                for cidr in (layout.range_cidr, layout.vip_range_cidr)
-            ),
         )
+
+
+def restore_routes(netns: str, layout: AddressLayout) -> None:
+    """Route the cluster through a remaining interface: the routes may have gone with another."""
+    # The container has ended.
+    with contextlib.suppress(OSError, CommandFailed), enter_netns(netns):
+        ranges = (layout.range_cidr, layout.vip_range_cidr)
+        _run_ip(*(f"route replace {cidr} via {layout.gateway}" for cidr in ranges))
 
 
 def has_netns(path: str) -> bool:
