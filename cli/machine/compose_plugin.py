@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 
 from dray.cli.workflows.takeover import plugin_process
 from dray.machine.compose_plugin import ComposePlugin, ImportedProject
+from dray.machine.compose_programs import NAME
 from dray.utils.memory_files import open_memory_file
 
 _LOCAL_SOCKETS: Final = ("/run/docker.sock", "/run/dray/docker.sock")
@@ -64,7 +65,8 @@ def main(arguments: Sequence[str]) -> int:
             sys.stderr.write("dray: this project was not imported, and Compose is not installed\n")
             return 1
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores it, which is inherited
-        os.execv(real, [real, *words])  # noqa: S606 - the user's own command
+        name = os.path.join(os.path.dirname(real), NAME)  # a snap or a shim goes by its name
+        os.execv(real, [name, *words])  # noqa: S606 - the user's own command
     os.environ.update(variables)  # noqa: TID251 - for the command's settings
     plugin_process.forward_termination(environment)
     return _run_dray(project, command, environment | variables)

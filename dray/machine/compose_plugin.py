@@ -20,6 +20,7 @@ from dray.machine.compose_programs import (
     MARKER,
     NAME,
     PLUGIN_DIRECTORIES,
+    ProgramDirectory,
     list_program_directories,
 )
 from dray.utils.atomic_files import write_file
@@ -93,8 +94,7 @@ class ComposePlugin:
         paths = (
             str(directory.program)
             for directory in list_program_directories(self.root)
-            if os.path.isfile(directory.program)
-            and (directory.find_obstacle() or directory.is_outside(directory.program.parent))
+            if os.path.isfile(directory.program) and not _can_cover(directory)
         )
         return [_format_text(path) for path in paths][:_UNCOVERED_MAX]
 
@@ -142,7 +142,12 @@ class ComposePlugin:
         uncovered = []
         with _LOCK:
             directories = list_program_directories(self.root) if self.list_projects() else []
-            covered = {f"{os.path.realpath(item.program.parent)}/{NAME}" for item in directories}
+            covered = {
+                f"{os.path.realpath(directory.program.parent)}/{NAME}"
+                for directory in directories
+                if directory.program == self.path
+                or (os.path.isfile(directory.program) and _can_cover(directory))
+            }
             for directory in directories:
                 try:
                     if directory.program == self.path:
@@ -186,6 +191,10 @@ class ComposePlugin:
             root=shlex.quote(str(self.root)),
         )
         return os.fsencode(script)
+
+
+def _can_cover(directory: ProgramDirectory) -> bool:
+    return not (directory.find_obstacle() or directory.is_outside(directory.program.parent))
 
 
 def _format_text(text: str) -> str:

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import shutil
 import stat
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
-from itertools import islice
+from itertools import islice, pairwise
 from pathlib import Path
 from typing import Final
 
@@ -59,7 +60,7 @@ class ProgramDirectory:
 
         Args:
             build_script: Returns the script for the path of the displaced program.
-            others: The real paths of all covered programs; a link to one of them stays.
+            others: The real paths of all covered programs; a link or a wrapper for one stays.
         """
         is_first = self.home is None and self.name == PLUGIN_DIRECTORIES[0]
         if not (is_first or self._has_files()):
@@ -75,7 +76,11 @@ class ProgramDirectory:
                 # A package would not bring a deleted script back.
                 if present != script and (present or is_first or self._is_packaged):
                     self._write_script(directory, script, displaces=False)
-            elif is_first or _is_other_program(program, others):
+            elif _leads_to_displaced(directory):
+                self._write_script(directory, script, displaces=False)
+            elif os.path.isfile(program) and not _is_executable(program):
+                return  # a download, whose `chmod` must not reach the script
+            elif is_first or (os.path.isfile(program) and not _calls_covered(program, others)):
                 if obstacle := self.find_obstacle():
                     raise OSError(obstacle)
                 self._divert("--add")
@@ -134,7 +139,9 @@ class ProgramDirectory:
     def _restore(self, directory: Path) -> None:
         program, displaced = directory / NAME, directory / DISPLACED_NAME
         self._divert("--remove")
-        if os.path.lexists(program) and not _read_script(program):
+        if os.path.exists(program) and not (
+            _read_script(program) or _leads_to_displaced(directory)
+        ):
             displaced.unlink(missing_ok=True)  # the program that a user has replaced meanwhile
         elif os.path.lexists(displaced):
             displaced.replace(program)
@@ -184,19 +191,50 @@ def _list_homes(root: Path) -> list[Path]:
     return list(dict.fromkeys((*homes, *sorted(root.glob("home/*")))))
 
 
-def _read_script(path: Path) -> bytes:
-    """Return a file's content if dray has written it, and otherwise nothing."""
+def _read_start(path: Path) -> bytes:
+    """Return the start of a regular file, and nothing for anything else."""
     with contextlib.suppress(FileNotFoundError, NotADirectoryError):
         if stat.S_ISREG(path.lstat().st_mode):
             descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
             with open(descriptor, "rb") as file:
-                content = file.read(_SCRIPT_BYTES_MAX) or b""
-            return content if MARKER.encode() in content[:200] else b""
+                return file.read(_SCRIPT_BYTES_MAX) or b""
     return b""
 
 
-def _is_other_program(path: Path, others: Collection[str]) -> bool:
-    """Return whether a file runs Compose without dray. A download is none before its `chmod`."""
-    if path.is_symlink() and os.path.realpath(path) in others:
-        return False
+def _read_script(path: Path) -> bytes:
+    """Return a file's content if dray has written it, and otherwise nothing."""
+    content = _read_start(path)
+    return content if MARKER.encode() in content[:200] else b""
+
+
+def _is_executable(path: Path) -> bool:
     return os.path.isfile(path) and bool(path.stat().st_mode & 0o111)
+
+
+def _leads_to_displaced(directory: Path) -> bool:
+    """Return whether the program is a link to the displaced one, or to a script that runs that."""
+    program, displaced = directory / NAME, directory / DISPLACED_NAME
+    if not (program.is_symlink() and _is_executable(program) and os.path.exists(displaced)):
+        return False
+    real = os.fsencode(directory.readlink() / DISPLACED_NAME)
+    return program.samefile(displaced) or real in _read_script(program.resolve())
+
+
+def _calls_covered(program: Path, others: Collection[str]) -> bool:
+    """Return whether a link or a shell script leads to a Compose that reaches dray.
+
+    Such a script may add files, variables or `sudo`, which would be lost in its place.
+    """
+    target = program.resolve()
+    if program.is_symlink() and str(target) in others:
+        return True
+    text = os.fsdecode(_read_start(target))
+    for line in text.splitlines() if text.startswith("#!") else ():
+        with contextlib.suppress(ValueError):  # a quotation continues on the next line
+            words = shlex.split(line.removesuffix("\\"), comments=True)
+            paths = (os.path.realpath(w) for w in words if w[:1] == "/" and w.endswith(f"/{NAME}"))
+            if ("docker", "compose") in pairwise(map(os.path.basename, words)) or any(
+                path in others and path != str(target) for path in paths
+            ):
+                return True
+    return False

@@ -17,8 +17,10 @@ SETTLE_S: Final = 0.5  # an installation has several steps, and no user may keep
 
 
 async def repair_plugin(node: Node, plugin: ComposePlugin) -> None:
-    """Repair after each change, until the host has no imported project."""
-    while await asyncio.to_thread(plugin.list_projects):
+    """Repair after each change, until the host has no imported project of this cluster."""
+    # `dray dev` may run a node of another cluster on the same host. A damaged record names none.
+    own = (node.cluster_id, "")
+    while any(one.cluster_id in own for one in await asyncio.to_thread(plugin.list_projects)):
         with contextlib.closing(PathWatcher()) as watcher:
             await asyncio.to_thread(watcher.add, await asyncio.to_thread(plugin.list_watched_paths))
             uncovered = await asyncio.to_thread(plugin.refresh)

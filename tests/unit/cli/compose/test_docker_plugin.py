@@ -159,3 +159,13 @@ def test_a_unit_without_a_home_directory_finds_its_users_logins(monkeypatch):
     expected = {"XDG_CONFIG_HOME": f"{home}/.config", "DOCKER_CONFIG": f"{home}/.docker"}
     assert find_config_variables("", {}) == expected
     assert find_config_variables("/ci", {"HOME": "/root"}) == {"DOCKER_CONFIG": "/ci"}
+
+
+@pytest.mark.slow
+def test_compose_is_started_under_its_own_name(installed):
+    """A link to a snap or to a version manager's shim selects the program by that."""
+    displaced = installed.path.with_name("compose.before-dray")
+    displaced.unlink()
+    displaced.symlink_to("/bin/sh")
+    started = run(installed, "-c", "echo $0", COMPOSE_PROJECT_NAME="wiki")
+    assert started.stdout == f"{installed.path}\n"

@@ -7,14 +7,17 @@ import contextlib
 import os
 import shutil
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 
 from dray.machine.compose_plugin import ComposePlugin, ImportedProject
 from dray.machine.compose_programs import DISPLACED_NAME, MARKER
+from dray.node.features.takeovers.plugin_repair import repair_plugin
 from dray.node.system.path_watcher import PathWatcher
 from tests.support.local_directories import read, write
 
+FIRST = "usr/local/lib/docker/cli-plugins/docker-compose"
 PACKAGED = "usr/libexec/docker/cli-plugins/docker-compose"
 STANDALONE = "usr/local/bin/docker-compose"
 OWN = "home/ci/.docker/cli-plugins/docker-compose"
@@ -127,3 +130,60 @@ async def test_the_node_notices_a_download_also_into_a_new_directory(tmp_path, p
             await asyncio.wait_for(watcher.wait(), 0.01)
         await asyncio.to_thread(install, tmp_path, path, "new")
         await watcher.wait()
+
+
+@pytest.mark.parametrize("is_noticed", [False, True])
+@pytest.mark.parametrize("target", [DISPLACED_NAME, "docker-compose-2"])
+@pytest.mark.parametrize("path", [FIRST, STANDALONE])
+def test_a_link_that_leads_back_to_the_program_does_not_replace_it(
+    tmp_path, path, target, is_noticed
+):
+    """A user links to the original, or to the script after renaming that."""
+    install(tmp_path, path, "v2")
+    plugin, program = import_shop(tmp_path), tmp_path / path
+    program.rename(program.with_name("docker-compose-2"))
+    program.symlink_to(target)
+    if is_noticed:
+        assert (plugin.refresh(), find_version(program)) == ((), "v2")
+    plugin.remove()
+    assert program.read_text() == "#!/bin/sh\necho v2\n"
+
+
+def test_a_download_that_replaces_dockers_first_plugin_waits_for_its_chmod(tmp_path):
+    """The script would get the permission in its place."""
+    plugin = import_shop(tmp_path)
+    write(tmp_path, {"download": "#!/bin/sh\necho new\n"})
+    (tmp_path / "download").rename(plugin.path)
+    plugin.refresh()
+    plugin.path.chmod(0o755)
+    plugin.refresh()
+    assert find_version(plugin.path) == "new"
+
+
+@pytest.mark.parametrize(
+    ("line", "stays"),
+    [
+        ('exec sudo docker compose --env-file prod.env "$@"', True),
+        ('exec {root}/usr/local/bin/docker-compose -f prod.yaml "$@"', True),
+        ('exec {root}/usr/local/bin/docker-compose-1.29 "$@"', False),
+        ('exec docker run docker/compose "$@" # as docker compose does', False),
+        ('echo "docker compose is newer"; exec /opt/v1/compose "$@"', False),
+    ],
+)
+def test_a_wrapper_that_calls_a_covered_compose_keeps_its_flags(tmp_path, line, stays):
+    """The script would run dray without them."""
+    wrapper, text = tmp_path / "root/bin/docker-compose", line.format(root=tmp_path)
+    install(tmp_path, STANDALONE, "v2")
+    install(tmp_path, "root/bin/docker-compose", f"wrapped\n{text}")
+    assert import_shop(tmp_path).refresh() == ()
+    assert (text in wrapper.read_text()) is stays
+
+
+async def test_a_node_of_another_cluster_leaves_the_scripts_alone(tmp_path):
+    """`dray dev` with another Python would take turns with the host's node in rewriting them."""
+    plugin = await asyncio.to_thread(import_shop, tmp_path)
+    faults = SimpleNamespace(replace_uncovered_programs=lambda _: None)
+    await asyncio.to_thread(plugin.path.unlink)
+    node = SimpleNamespace(cluster_id="c2", host=SimpleNamespace(faults=faults))
+    await asyncio.wait_for(repair_plugin(node, plugin), 5)
+    assert not await asyncio.to_thread(plugin.path.exists)
