@@ -158,20 +158,22 @@ async def test_a_shared_tag_moves_only_by_a_pull_on_its_node(world):
     assert await world.up(project="other") == ["three"]
 
 
-@pytest.mark.parametrize("is_retagged", [False, True])
+@pytest.mark.parametrize("change", ["none", "second name", "tag"])
 @in_world
-async def test_a_table_of_an_earlier_release_goes_by_the_time_of_the_tag(world, is_retagged):
-    """Its pulls have left the node's tag at the first image."""
+async def test_a_table_of_an_earlier_release_goes_by_the_time_of_the_tag(world, change):
+    """Its pulls have left the node's tag at the first image, whose time any new name renews."""
     first = await deploy(world, "one", on=None)
     second = await deploy(world, "two", on=None)
     await deploy(world, "three", on=None)
     world.nodes[1].images[full_name(TAG)] = first
     pins = tuple(replace(pin, seen_tags=(), nodes=("n1", "n2")) for pin in read_pins(world))
     await world.made.write(Put(tag_pins_key("shop"), encode(TagPinsRecord(pins))))
-    if is_retagged:
+    if change == "tag":
         world.tag(world.nodes[1], second, TAG)
+    elif change == "second name":
+        world.tag(world.nodes[1], first, "example.com/app:previous")
     world.work_on(1)
-    assert await world.up() == await world.up() == ["two" if is_retagged else "three"]
+    assert await world.up() == await world.up() == ["two" if change == "tag" else "three"]
 
 
 @pytest.mark.parametrize(("policy", "word"), [("missing", "local"), ("always", "published")])

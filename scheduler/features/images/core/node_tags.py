@@ -80,9 +80,13 @@ class NodeTags:
         deployed = filter(None, map(read_image, self._table.list_followers(self._tag)))
         if is_foreign or any(get_digest(image) in own.digests for image in deployed):
             return False
-        is_known = not set(self._table.list_known_digests(self._tag)).isdisjoint(own.digests)
+        known = self._table.list_known_digests(self._tag)
+        is_known = not set(known).isdisjoint(own.digests)
         if seen is not None:
             return not is_known and self._has_moved(seen, own)
+        # Earlier releases left the tag at the first image, whose time any other name renews.
+        if is_known and known[0] in own.digests:
+            return False
         if own.tag_age_s is not None and 0 <= own.tag_age_s < self._now_unix_s - chosen_unix_s:
             return True
         # An import keeps the images that run, whereas Compose's next `up` would take the tag.
