@@ -13,9 +13,7 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.state.environment import HandlerResult, SchedulerEnvironment
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, Txn
-from dray.views import LoginPlan, SetNodeLoginResponse, Takeover, TakeoverPhase, User
-
-_GIVEN_BACK = (TakeoverPhase.RETURNING, TakeoverPhase.RETURNED)
+from dray.views import LoginPlan, SetNodeLoginResponse, Takeover, User
 
 
 class NodeLoginHandlers(Handlers):
@@ -28,7 +26,7 @@ class NodeLoginHandlers(Handlers):
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             takeover = snapshot.takeovers.get(request.project)
-            if takeover is None or takeover.phase in _GIVEN_BACK:
+            if takeover is None or takeover.is_given_back:
                 raise NotFound(f"project {request.project} was not imported from `docker compose`")
             if (node := snapshot.nodes.get(takeover.node_id)) is None:
                 raise NotFound(f"node {takeover.node} has been removed")
@@ -78,15 +76,21 @@ async def update_login(
 ) -> None:
     """Grant the login of an import that begins, or withdraw that of one that is given back.
 
+    The node of an earlier import with that name loses the project.
+
     Raises:
         Unavailable: The write has conflicted, so the step must be repeated.
     """
     snapshot, project = environment.mirror.snapshot, takeover.project
     node = snapshot.nodes.get(takeover.node_id)
-    if takeover.has_login and node is not None and takeover.phase not in _GIVEN_BACK:
+    if takeover.has_login and node is not None and not takeover.is_given_back:
         txn = node_logins.grant_project(snapshot, node, project, environment.clock.unix_s())
     else:
         txn = node_logins.withdraw_project(snapshot, takeover.node_id, project)
+    for user in snapshot.users.values():
+        if user.node_id and user.node_id != takeover.node_id:
+            other = node_logins.withdraw_project(snapshot, user.node_id, project)
+            txn = Txn((*txn.compares, *other.compares), (*txn.operations, *other.operations))
     if txn.operations:
         outcome = await environment.store.commit(Txn((fence, *txn.compares), txn.operations))
         if not isinstance(outcome, Committed):

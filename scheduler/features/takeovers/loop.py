@@ -25,7 +25,7 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.projects.log_tails import add_log_tails
 from dray.scheduler.features.takeovers.core import progress, writes
-from dray.scheduler.features.takeovers.logins import update_login
+from dray.scheduler.features.takeovers.logins import find_project_login, update_login
 from dray.scheduler.features.takeovers.node_calls import send_command
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
@@ -92,6 +92,10 @@ class TakeoverLoop:
             return True
         age_s = self._environment.clock.unix_s() - takeover.started_unix_s
         if takeover.project in snapshot.projects or age_s <= RETENTION_S:
+            return False
+        # The server's scripts may deploy it again, and its login is managed through the import.
+        has_scripts = takeover.has_plugin or find_project_login(snapshot, takeover) is not None
+        if has_scripts and takeover.node_id in snapshot.nodes and not takeover.is_given_back:
             return False
         # A removed project may return to its data, and then needs its names and its guard again.
         pins = (pin for pin in snapshot.volume_pins.values() if not pin.is_removed)

@@ -156,3 +156,35 @@ async def test_up_after_down_does_not_take_the_nodes_volumes_for_a_laptops():
         header = SimpleNamespace(caller=Identity(IdentityKind.USER, LOGIN).uri())
         calls = SchedulerCalls(rig.made.first.app, header)
         assert await check_compose_volumes(calls, rig.snapshot, project, submission) is None
+
+
+async def test_an_import_on_another_node_takes_the_project_from_the_earlier_login(monkeypatch):
+    """No command could remove it from that login afterwards."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with a_server() as rig:
+        for name in ("shop", "wiki"):
+            takeover = Takeover(name, node_id(1), "n1", TakeoverPhase.CLOSED)
+            await rig.made.write(Put(takeover_key(name), encode(takeover)))
+            await rig.client.set_node_login(name, is_granted=True)
+        await rig.start(leaves_login=True)
+        await rig.begin_term()
+        await rig.wait(TakeoverPhase.STARTING)
+        users = rig.snapshot.users
+        assert (users["node:n1"].projects, users[LOGIN].projects) == (("wiki",), ("shop",))
+
+
+async def test_an_old_import_outlasts_down_while_its_server_has_the_plugin_or_the_login():
+    """The next `up` needs it for Compose's labels, and an admin for `--no-login`."""
+    async with a_server("shop") as rig:
+        old = replace(rig.snapshot.takeovers["shop"], started_unix_s=1.0)
+        others = (
+            replace(old, project="blog", has_plugin=True),
+            replace(old, project="gone", has_plugin=True, node_id=node_id(9)),
+            replace(old, project="wiki"),
+        )
+        await rig.made.write(*(Put(takeover_key(t.project), encode(t)) for t in (old, *others)))
+        await rig.begin_term()
+        async with asyncio.timeout(DEADLINE_S):
+            while {"gone", "wiki"} & (snapshot := rig.snapshot).takeovers.keys():
+                await rig.made.first.mirror.wait_changed(snapshot.revision)
+        assert rig.snapshot.takeovers.keys() == {"blog", "shop"}
