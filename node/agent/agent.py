@@ -180,6 +180,7 @@ class Agent:
         self.volume_keeping = VolumeKeeping(
             parts.runtime, parts.disk.path, self.volumes_changed, parts.log
         )
+        parts.runtime.while_removing = self.volume_keeping.while_removing
         self.data_directory = parts.disk.path
         self.pauses = PauseRegistry(parts.disk.path / "pauses", parts.clock, self._is_in_transition)
         self.log_reader_counts = LogReaderCounts()
@@ -691,12 +692,7 @@ class Agent:
             lambda: self.assigned.assignment.replaced_slots if self.assigned else None,
             parts.log,
         )
-
-        async def make_way(volume: str) -> None:
-            await self.volume_keeping.note_own_removal(volume)
-            await replaced.make_way(volume)
-
-        parts.runtime.make_way = make_way
+        parts.runtime.make_way = replaced.make_way
         return replaced
 
     def _make_unhealthy_task_controller(self) -> UnhealthyTaskController:

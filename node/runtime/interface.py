@@ -561,6 +561,8 @@ class Runtime(Protocol):
     failures: EngineFailures
     make_way: Callable[[str], Awaitable[None]]
     """Called with a volume before its removal, to take stopped containers off it."""
+    while_removing: Callable[[str], AbstractAsyncContextManager[None]]
+    """Surrounds the requests that remove a volume."""
 
     async def info(self) -> EngineInfo:
         """Return the engine's description of itself."""

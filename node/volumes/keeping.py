@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -90,9 +90,12 @@ class VolumeKeeping:
             return foreign
         return await self._refuse_removed(parts, names, plan.required_names, cluster_id)
 
-    async def note_own_removal(self, name: str) -> None:
-        """Keep a volume that dray is about to remove from counting as removed by a user."""
-        await self._removals.stop_watching([name], is_own_removal=True)
+    @contextlib.asynccontextmanager
+    async def while_removing(self, name: str) -> AsyncIterator[None]:
+        """Keep a volume that dray removes in the block from counting as removed by a user."""
+        async with self._removals.removing(name):
+            yield
+        self._volumes_changed.notify()  # one that has stayed is watched again
 
     async def _refuse_removed(
         self, parts: ProjectParts, names: set[str], required: Collection[str], cluster_id: ClusterId
@@ -100,9 +103,8 @@ class VolumeKeeping:
         """Let a task wait for the leader: if it failed, a replica would take the volume's place."""
         removals = self._removals
         names = names - {spec.name for spec in parts.volumes if spec.external}
-        if not await removals.is_watching(names):
-            return None
-        await removals.update(cluster_id, self._released)
+        if await removals.is_watching(names):
+            await removals.update(cluster_id, self._released)
         for volume in (*removals.removed, *removals.replaced):
             if volume.project == parts.project and volume.name in names.intersection(required):
                 self._volumes_changed.notify()

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Collection, Iterable
+from collections.abc import AsyncIterator, Collection, Iterable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
@@ -123,21 +123,31 @@ class UserRemovals:
             self.removed = tuple(v for v in gone if traces[v.name].directory is None)
             self.replaced = tuple(v for v in gone if traces[v.name].directory is not None)
 
-    async def stop_watching(self, names: Collection[str], *, is_own_removal: bool = False) -> None:
-        """Forget volumes that a task is about to use, or that dray is about to remove."""
+    async def stop_watching(self, names: Collection[str]) -> None:
+        """Forget volumes that a task is about to use."""
         async with self._lock:
-            watched = await self._load()
             for name in names:
                 self._own_removals.pop(name, None)
-            if is_own_removal:
-                self._root = f"{(await self._runtime.info()).data_root}/volumes"
-                traces = await self._read_traces(names)
-                own = self._own_removals | {name: t.directory for name, t in traces.items()}
-                self._own_removals = dict(list(own.items())[-WATCHED_MAX:])
-            await self._store({n: item for n, item in watched.items() if n not in names})
-            self._traces = {n: trace for n, trace in self._traces.items() if n not in names}
-            self.removed = tuple(v for v in self.removed if v.name not in names)
-            self.replaced = tuple(v for v in self.replaced if v.name not in names)
+            await self._forget(names)
+
+    @contextlib.asynccontextmanager
+    async def removing(self, name: str) -> AsyncIterator[None]:
+        """Surround dray's own removal. After an error, the engine may still execute it."""
+        async with self._lock:
+            self._root = f"{(await self._runtime.info()).data_root}/volumes"
+            own = self._own_removals | {name: (await self._read_traces([name]))[name].directory}
+            self._own_removals = dict(list(own.items())[-WATCHED_MAX:])
+            await self._forget([name])
+        yield
+        async with self._lock:  # if the engine has refused, a user may remove it later
+            self._own_removals.pop(name, None)
+
+    async def _forget(self, names: Collection[str]) -> None:
+        watched = await self._load()
+        await self._store({n: item for n, item in watched.items() if n not in names})
+        self._traces = {n: trace for n, trace in self._traces.items() if n not in names}
+        self.removed = tuple(v for v in self.removed if v.name not in names)
+        self.replaced = tuple(v for v in self.replaced if v.name not in names)
 
     async def _read_traces(self, names: Iterable[str]) -> dict[str, _Trace]:
         def read(root: str, names: list[str]) -> dict[str, _Trace]:

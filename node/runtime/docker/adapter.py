@@ -201,6 +201,9 @@ class DockerRuntime:
         self._volume_recreate_lock = asyncio.Lock()  # a volume
         self._kept_container_ids = (frozenset[str](), frozenset[str]())
         self.make_way: Callable[[str], Awaitable[None]] = lambda _: asyncio.sleep(0)
+        self.while_removing: Callable[[str], AbstractAsyncContextManager[None]] = lambda _: (
+            contextlib.nullcontext()
+        )
         self._unstarted_container_ids: set[str] = set()  # created here and not started yet
         self._event_hub = EventHub(self._open_events, asyncio.sleep, self._inspect_cache)
         registries = RegistryClient(self._client) if reaches_registries else None
@@ -926,7 +929,7 @@ class DockerRuntime:
     async def remove_engine_volume(self, name: str) -> Refused | None:
         """Like `remove_volume`, but data and snapshots in the node's pool stay."""
         await self.make_way(name)
-        async with self._keepers.release(name):
+        async with self.while_removing(name), self._keepers.release(name):
             refused = await self._delete(_get_volume_path(name))
             return refused or await self._delete(_get_volume_path(label_volume_name(name)))
 

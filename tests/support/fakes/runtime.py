@@ -159,6 +159,7 @@ class FakeRuntime:
         self._kept_ids = self._replaced_ids = frozenset()
         self.failures = EngineFailures()
         self.make_way = lambda _: asyncio.sleep(0)
+        self.while_removing = lambda _: contextlib.nullcontext()
 
     async def _get_engine(self) -> FakeEngine:
         """Return the engine, or raise if it is unreachable; yields to other tasks."""
@@ -748,6 +749,10 @@ class FakeRuntime:
     async def remove_volume(self, name: str) -> Refused | None:
         """Remove a volume with its data; refused while a container mounts it."""
         await self.make_way(name)
+        async with self.while_removing(name):
+            return await self._remove_unused_volume(name)
+
+    async def _remove_unused_volume(self, name: str) -> Refused | None:
         engine = await self._get_engine()
         if engine.users(name):
             return Refused(RefusalKind.OTHER, f"remove {name}: volume is in use", retryable=True)

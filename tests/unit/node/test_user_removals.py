@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 from asyncio import to_thread
 from dataclasses import replace
@@ -13,7 +14,7 @@ import pytest
 
 from dray.cluster.node_messages import NodeVolume
 from dray.daemon.log import Logger
-from dray.errors import Unavailable
+from dray.errors import DeadlineExceeded, Unavailable
 from dray.model import ProjectParts, VolumeSpec
 from dray.node.runtime.core.volumes import VolumePlan, build_volume_request
 from dray.node.runtime.interface import Volume
@@ -134,10 +135,28 @@ async def test_a_volume_that_is_held_again_can_only_be_lost(engine) -> None:
 async def test_drays_own_removal_does_not_count(engine) -> None:
     """A conversion removes a released volume, and may be interrupted before it has a new one."""
     removals = await watch(engine)
-    await removals.stop_watching([SPEC.name], is_own_removal=True)
+    with contextlib.suppress(DeadlineExceeded):
+        async with removals.removing(SPEC.name):
+            raise DeadlineExceeded("no response")
     await removals.update(CLUSTER, [SPEC.name])  # the engine has not come to it yet
     await to_thread(engine.remove)
     assert await find(removals) == ((), ())
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+async def test_a_removal_counts_after_one_of_dray_has_failed(engine, tmp_path, is_answered) -> None:
+    """Otherwise the next task would get the old files from the pool or a replica."""
+    keeping = VolumeKeeping(engine, tmp_path, ChangeSignal(), Mock(Logger))
+    with contextlib.suppress(DeadlineExceeded):
+        async with keeping.while_removing(SPEC.name):
+            if not is_answered:
+                raise DeadlineExceeded("no response")
+    parts, plan = ProjectParts("shop", volumes=(SPEC,)), VolumePlan((), (), (SPEC.name,))
+    if not is_answered:
+        assert await keeping.check_use(parts, plan, CLUSTER, is_restart=False) is None
+    await keeping._removals.update(CLUSTER, [SPEC.name])
+    await to_thread(engine.remove)
+    assert (await keeping.check_use(parts, plan, CLUSTER, is_restart=False)).retryable
 
 
 async def test_an_unanswered_call_decides_nothing(engine, monkeypatch) -> None:
