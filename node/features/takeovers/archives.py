@@ -14,9 +14,9 @@ from typing import BinaryIO, Final, override
 
 from dray.convert import CHUNK_BYTES_MAX
 from dray.errors import FailedPrecondition
+from dray.machine.disk_space import free_bytes_min
 from dray.node.volumes.pool.blocking import run_to_end
 
-FREE_BYTES_MIN: Final = 256 * 2**20  # the project's databases may be on the same disk
 STALL_TIMEOUT_S: Final = 60.0
 
 
@@ -66,7 +66,8 @@ def _copy(source: io.BufferedReader, path: Path, selects: Callable[[str], bool])
                     links[name] = entry.linkname
                 if not selects(name):
                     continue
-                if shutil.disk_usage(path.parent).free < entry.size + FREE_BYTES_MIN:
+                disk = shutil.disk_usage(path.parent)
+                if disk.free < entry.size + free_bytes_min(disk.total):
                     raise FailedPrecondition(f"the disk of {path.parent} has too little space")
                 output.addfile(entry, entries.extractfile(entry) if entry.isreg() else None)
         while source.read(CHUNK_BYTES_MAX):  # only its end shows that a stream was not cut off

@@ -92,10 +92,16 @@ class Server:
             self.unpacked = archive.getnames()
 
 
+def leave_free(monkeypatch, size_bytes):
+    """Give the node a large disk with so much free space."""
+    usage = SimpleNamespace(total=2**40, free=size_bytes)
+    monkeypatch.setattr(archives.shutil, "disk_usage", lambda _: usage)
+
+
 @pytest.fixture
 def server(tmp_path, monkeypatch):
     """A server with one stopped container."""
-    monkeypatch.setattr(archives, "FREE_BYTES_MIN", 0)
+    leave_free(monkeypatch, 100 * 2**30)
     return Server(tmp_path)
 
 
@@ -131,7 +137,7 @@ async def test_an_interrupted_undo_leaves_no_container_without_its_files(server)
 
 async def test_a_container_stays_if_it_runs_or_cannot_be_saved(server, monkeypatch, tmp_path):
     """So does its network, and no part of its files takes up the disk."""
-    monkeypatch.setattr(archives, "FREE_BYTES_MIN", 2**70)
+    leave_free(monkeypatch, 2**30)  # below that, the node would take no new tasks
     with pytest.raises(FailedPrecondition, match="too little space"):
         await server.saved.save()
     server.containers["old"]["State"]["Running"] = True
