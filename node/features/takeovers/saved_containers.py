@@ -32,6 +32,7 @@ from dray.node.runtime.docker.client import EngineApiError
 from dray.node.runtime.docker.compose import ComposeEngine
 from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT
+from dray.node.runtime.docker.storage import KEEPER_NAME_PREFIX
 from dray.node.runtime.failures import EngineFailed
 from dray.node.runtime.interface import HELPER_VOLUME_PATH, VolumeRequest
 from dray.node.volumes.pool.btrfs import sync_directory
@@ -41,7 +42,6 @@ from dray.views import ComposeContainer
 IMPORTS_DIRECTORY: Final = "imports"  # in the node's data directory
 _RECORD_FILE: Final = "container.json"
 _LAYER_FILE: Final = "layer.tar"
-_HOLDER_PREFIX: Final = "dray-keep-volumes-of-"
 _LABEL_ANONYMOUS: Final = ("com.docker.volume.anonymous", "")
 
 
@@ -91,7 +91,7 @@ class SavedContainers:
                 stopped.append(container)
                 with _explain_failure(f"cannot save {container.name}"):
                     await self._save(details, adopted)
-                    await self._hold_left_volumes(container, details, adopted)
+                    await self._keep_left_volumes(details, adopted)
         for container in stopped:  # only now, because a removal changes the links of others
             with _explain_failure(f"cannot remove {container.name}"):
                 await self._engine.remove(container.container_id)
@@ -174,9 +174,7 @@ class SavedContainers:
         status = await asyncio.to_thread(os.stat, path or directory)  # empty: of another driver
         return status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode)
 
-    async def _hold_left_volumes(
-        self, container: ComposeContainer, details: EngineJson, adopted: Collection[str]
-    ) -> None:
+    async def _keep_left_volumes(self, details: EngineJson, adopted: Collection[str]) -> None:
         """Keep a prune from deleting the named volumes of a service that was not imported."""
         left = recreation.list_volumes(details).keys() - adopted
         left -= set(recreation.list_anonymous_volumes(details))
@@ -185,7 +183,7 @@ class SavedContainers:
             if entry["Id"] not in own_ids:  # such as a task with an external volume
                 left -= recreation.list_volumes(entry).keys()
         if left:
-            await self._engine.hold_volumes(_HOLDER_PREFIX + container.name, sorted(left))
+            await self._node.runtime.keep_mounted_volumes(details["Id"], self._node.cluster_id)
 
     async def _remove_networks(self) -> None:
         """Remove the unused networks of imported projects; one may have waited for this project."""
@@ -257,9 +255,10 @@ class SavedContainers:
                 lambda path: not recreation.is_covered(path, saved.covered_paths),
             )
             await engine.unpack(key, archives.read_archive(files))
+        for volume in recreation.list_volumes(saved.details):  # the container protects them now
+            await engine.remove(KEEPER_NAME_PREFIX + volume)
         await asyncio.to_thread(write_file, directory.with_suffix(".successor"), key.encode())
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
-        await engine.remove(_HOLDER_PREFIX + container.name)
         await give_name(engine, key, container.name, self._project)  # others may link to it
         return key
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import json
 import math
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,7 +17,6 @@ from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.core.compose import summarize_projects
 from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT
 from dray.node.runtime.docker.pull import find_image
-from dray.node.runtime.docker.storage import HELPER_IMAGE, ensure_helper_image
 from dray.views import ComposeProject
 
 PROJECTS_MAX: Final = 100
@@ -97,14 +96,6 @@ class ComposeEngine:
             "POST", "/containers/create", query={"name": name}, body={**body}, blames_request=True
         )
         return str(created["Id"])
-
-    async def hold_volumes(self, name: str, volumes: Iterable[str]) -> None:
-        """Protect volumes from a prune with a container that never runs, unless that exists."""
-        if await self.inspect(name) is None:
-            await ensure_helper_image(self._client)
-            binds = [f"{volume}:/{number}:ro,nocopy" for number, volume in enumerate(volumes)]
-            host = {"Binds": binds, "NetworkMode": "none"}
-            await self.create(name, {"Image": HELPER_IMAGE, "Cmd": ["never"], "HostConfig": host})
 
     @contextlib.asynccontextmanager
     async def export(self, container_id: str) -> AsyncIterator[AsyncIterator[bytes]]:

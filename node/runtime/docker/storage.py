@@ -40,7 +40,7 @@ _EMPTY_TAR: Final = bytes(1024)
 _DAEMON_INSTANCE_ID: Final = secrets.token_hex(8)
 HELPER_LABELS: Final = {HELPER_LABEL: _DAEMON_INSTANCE_ID}
 
-_NAME_PREFIX: Final = "dray-keep-"
+KEEPER_NAME_PREFIX: Final = "dray-keep-"
 _ANONYMOUS_NAME: Final = re.compile(r"[0-9a-f]{64}")
 # The engine ignores the options of a volume that exists. For one that has just been removed, this
 # invalid option makes it fail rather than create an empty volume, which would hide the loss.
@@ -323,7 +323,7 @@ class VolumeKeepers:
             "Labels": {HELPER_LABEL: "keeper", KEEPER_LABEL: cluster_id},
             "HostConfig": {"Mounts": mounts, "NetworkMode": "none"},
         }
-        query = {"name": _NAME_PREFIX + name}
+        query = {"name": KEEPER_NAME_PREFIX + name}
         await self._client.call(
             "POST", "/containers/create", query=query, body=body, blames_request=True
         )
@@ -331,9 +331,9 @@ class VolumeKeepers:
     async def _find_keeper(self, name: str) -> EngineJson | None:
         """Return the id and the labels of a volume's keeper, also of a damaged one."""
         try:
-            keeper = await self._find("containers", _NAME_PREFIX + name, "/json")
+            keeper = await self._find("containers", KEEPER_NAME_PREFIX + name, "/json")
         except EngineFailed:
-            names = f"/{_NAME_PREFIX}{name}"
+            names = f"/{KEEPER_NAME_PREFIX}{name}"
             entries = await self._list_containers(KEEPER_LABEL)
             return next((entry for entry in entries if names in (entry.get("Names") or ())), None)
         return keeper and {"Id": keeper["Id"], "Labels": keeper["Config"].get("Labels")}

@@ -154,10 +154,14 @@ async def test_a_network_stays_for_the_stopped_container_of_another_program(serv
 
 
 async def test_the_volume_of_a_service_that_was_left_out_stays_in_use(server):
-    """A nightly prune has spared it so far."""
-    server.hold_volumes = AsyncMock()
-    await SavedContainers(server, server, "shop", [replace(DB, adopted_volumes=ADOPTED[:1])]).save()
-    server.hold_volumes.assert_awaited_once_with("dray-keep-volumes-of-shop-db-1", ["shop_data"])
+    """By a keeper, which yields to a move or `down --volumes` once the service is deployed."""
+    server.keep_mounted_volumes, server.cluster_id = AsyncMock(), "cluster"
+    saved = SavedContainers(server, server, "shop", [replace(DB, adopted_volumes=ADOPTED[:1])])
+    await saved.save()
+    server.keep_mounted_volumes.assert_awaited_once_with("old", "cluster")
+    server.containers["dray-keep-shop_data"] = describe(Id="keeper")
+    await saved.restore()
+    assert "dray-keep-shop_data" not in server.containers
 
 
 async def test_a_pruned_anonymous_volume_returns_with_its_files_and_its_mode(server, tmp_path):
