@@ -20,6 +20,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.compose_names import format_displaced_name
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError, FailedPrecondition
@@ -98,9 +99,9 @@ class SavedContainers:
         await self._remove_networks()
 
     async def check_restorable(self) -> None:
-        """Refuse if a container that ran would not start as it was, on the current data."""
+        """Refuse if a needed container would not start as it was, on the current data."""
         for container, saved in await self._list_removed():
-            if container.is_running and (obstacle := await self._find_obstacle(container, saved)):
+            if _is_needed(container) and (obstacle := await self._find_obstacle(container, saved)):
                 raise FailedPrecondition(f"{container.name} cannot be created again: {obstacle}")
 
     async def restore(self) -> tuple[list[ComposeContainer], list[str]]:
@@ -120,7 +121,7 @@ class SavedContainers:
             except FailedPrecondition as error:
                 kept = str(self._directory / container.container_id)
                 self._node.log.warning("container not restored", error=error.message, kept=kept)
-                if container.is_running:  # the next `docker compose up` creates the others
+                if _is_needed(container):
                     problems.append(error.message)
         current = [
             replace(c, container_id=successors.get(c.container_id, c.container_id))
@@ -322,6 +323,12 @@ def _explain_failure(title: str) -> Iterator[None]:
         if error.retryable and not isinstance(error, EngineFailed):
             raise
         raise FailedPrecondition(f"{title}: {error.message}") from error
+
+
+def _is_needed(container: ComposeContainer) -> bool:
+    """Return whether an undo needs a container; Compose creates the others with all their data."""
+    keys = (key for _, key in container.adopted_volumes)
+    return container.is_running or any(map(parse_anonymous_key, keys))
 
 
 def _get_owner(network: EngineJson) -> str:

@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from dray.cluster.anonymous_volumes import AnonymousVolumeKey
 from dray.errors import FailedPrecondition, Unavailable
 from dray.node.features.takeovers import archives, recreation
 from dray.node.features.takeovers.saved_containers import SavedContainers
@@ -209,6 +210,18 @@ async def test_no_container_is_created_without_its_data_image_or_name(server, ob
     stopped = SavedContainers(server, server, "shop", [replace(DB, is_running=False)])
     await stopped.check_restorable()
     assert ((await stopped.restore())[1], server.created) == ([], [])
+
+
+async def test_an_undo_needs_a_stopped_container_whose_anonymous_volume_has_data(server):
+    """Only the container leads to that volume; Compose would give a new one an empty volume."""
+    volumes = ((ANONYMOUS, str(AnonymousVolumeKey("db", 1, "compose", "/cache"))), ADOPTED[1])
+    stopped = replace(DB, is_running=False, adopted_volumes=volumes)
+    saved = SavedContainers(server, server, "shop", [stopped])
+    await saved.save()
+    server.images.clear()
+    with pytest.raises(FailedPrecondition, match="db:1 was deleted"):
+        await saved.check_restorable()
+    assert "db:1 was deleted" in (await saved.restore())[1][0]
 
 
 def test_a_container_joins_the_successor_of_its_lender():
