@@ -273,6 +273,7 @@ async def test_an_imported_host_name_outlasts_later_deployments():
     [
         {"node_id": node_id(1), "is_adopted": True},
         {"node_id": node_id(1), "is_adopted": False, "generation": 2},
+        {"node_id": node_id(1), "is_adopted": False, "generation": 1},  # after `down --volumes`
         {"operation": VolumeOperation("1", "move", "stop", node_id=node_id(1))},
     ],
 )

@@ -116,12 +116,15 @@ def find_closing_reason(snapshot: Snapshot, takeover: Takeover) -> str:
     for volume in volumes:
         if with_default_copies(snapshot, takeover.project, volume).copies > 1:
             return f"volume {volume.key} is replicated"
+    # After `down --volumes`, such a volume has a new pin, on any node.
+    imported = {name for container in takeover.containers for name, _ in container.adopted_volumes}
     for pin in snapshot.volume_pins.values():
         if pin.project != takeover.project or pin.is_removed or pin.export:
             continue
         operation = pin.running_operation
         is_leaving = operation is not None and operation.kind in _RELOCATING_KINDS
-        has_left = pin.node_id != takeover.node_id and (pin.is_adopted or pin.generation > 1)
+        was_there = pin.volume in imported or pin.is_adopted or pin.generation > 1
+        has_left = was_there and pin.node_id != takeover.node_id
         if is_leaving or has_left:
             return f"{pin.volume} has left {takeover.node}"
     return ""
