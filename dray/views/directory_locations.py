@@ -18,6 +18,8 @@ class MirrorState:
         digest: The SHA-256 of its manifest, in hex; empty: there is none.
         sequence: A later version has a higher number.
         task_ids: In a command: the node's tasks that were assigned before the directory was read.
+            `LOCATE` reports those of them whose containers have another file than the one at the
+            node's path.
         content_digest: In a report: identifies the names and contents of the files, without their
             owners and modes.
         is_missing: In a report: the directory no longer exists, or its node was removed.
@@ -150,6 +152,8 @@ class LocateDirectoriesResponse:
         server_directories: One for each of the request's `server_directories`, with a `mirror` or a
             `problem`.
         has_mirrors: All nodes can mirror a server's directory.
+        outdated_services: Those of `checked_services` with a container that still has a replaced
+            file.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -159,3 +163,4 @@ class LocateDirectoriesResponse:
     older_nodes: tuple[str, ...] = ()
     server_directories: tuple[DirectoryReport, ...] = ()
     has_mirrors: bool = False
+    outdated_services: tuple[str, ...] = ()

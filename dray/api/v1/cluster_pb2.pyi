@@ -9547,6 +9547,7 @@ class LocateDirectoriesRequest(_message.Message):
     CLAIMS_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
     SERVER_DIRECTORIES_FIELD_NUMBER: _builtins.int
+    CHECKED_SERVICES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project, which need not exist."""
     dry_run: _builtins.bool
@@ -9563,6 +9564,10 @@ class LocateDirectoriesRequest(_message.Message):
     def server_directories(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.ServerDirectory]:
         """Directories that their nodes are asked to read; at most 1,000."""
 
+    @_builtins.property
+    def checked_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Deployed services whose containers are checked for files that their server has replaced."""
+
     def __init__(
         self,
         *,
@@ -9571,10 +9576,11 @@ class LocateDirectoriesRequest(_message.Message):
         claims: _abc.Iterable[_directories_pb2.DirectoryClaim] | None = ...,
         dry_run: _builtins.bool = ...,
         server_directories: _abc.Iterable[_spec_pb2.ServerDirectory] | None = ...,
+        checked_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "dry_run", b"dry_run", "header", b"header", "project", b"project", "server_directories", b"server_directories"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checked_services", b"checked_services", "claims", b"claims", "dry_run", b"dry_run", "header", b"header", "project", b"project", "server_directories", b"server_directories"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -9593,6 +9599,7 @@ class LocateDirectoriesResponse(_message.Message):
     OLDER_NODES_FIELD_NUMBER: _builtins.int
     SERVER_DIRECTORIES_FIELD_NUMBER: _builtins.int
     HAS_MIRRORS_FIELD_NUMBER: _builtins.int
+    OUTDATED_SERVICES_FIELD_NUMBER: _builtins.int
     is_tenant: _builtins.bool
     """The caller is a tenant, for whom no path on a node is used."""
     has_mirrors: _builtins.bool
@@ -9617,6 +9624,10 @@ class LocateDirectoriesResponse(_message.Message):
     def server_directories(self) -> _containers.RepeatedCompositeFieldContainer[_directories_pb2.DirectoryReport]:
         """One for each of the request's `server_directories`, with a `mirror` or a `problem`."""
 
+    @_builtins.property
+    def outdated_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of `checked_services` with a container that still has a replaced file."""
+
     def __init__(
         self,
         *,
@@ -9627,10 +9638,11 @@ class LocateDirectoriesResponse(_message.Message):
         older_nodes: _abc.Iterable[_builtins.str] | None = ...,
         server_directories: _abc.Iterable[_directories_pb2.DirectoryReport] | None = ...,
         has_mirrors: _builtins.bool = ...,
+        outdated_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_mirrors", b"has_mirrors", "header", b"header", "is_tenant", b"is_tenant", "locations", b"locations", "older_nodes", b"older_nodes", "server_directories", b"server_directories", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_mirrors", b"has_mirrors", "header", b"header", "is_tenant", b"is_tenant", "locations", b"locations", "older_nodes", b"older_nodes", "outdated_services", b"outdated_services", "server_directories", b"server_directories", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

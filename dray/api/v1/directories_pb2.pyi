@@ -216,7 +216,9 @@ class MirrorState(_message.Message):
     """In a report: the directory no longer exists, or its node was removed."""
     @_builtins.property
     def task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """In a command: the node's tasks that were assigned before the directory was read."""
+        """In a command: the node's tasks that were assigned before the directory was read. `LOCATE`
+        reports those of them whose containers have another file than the one at the node's path.
+        """
 
     def __init__(
         self,

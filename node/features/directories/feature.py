@@ -77,7 +77,7 @@ async def _serve(sweeper: _Sweeper, node: Node, relay: Relay, command: Directory
     if command.action in (DirectoryAction.RECEIVE, DirectoryAction.LIST_MISSING):
         await relay.send(await directories.list_missing(project, digest))
     elif command.mirror is not None:
-        state = await node.mirrors.execute(command, command.mirror)
+        state = await node.mirrors.execute(command, command.mirror, node.cluster_id)
         await relay.send(DirectoryReport(mirror=state))
     else:
         await relay.send(await _work_on_volume(node, command))

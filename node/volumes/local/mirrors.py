@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -12,11 +13,12 @@ from dray.cluster.mirrors import name_mirror
 from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
 from dray.model import BindOptions, Mount, MountKind, ServerDirectory
-from dray.names import TaskId
+from dray.names import ClusterId, TaskId
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.local.mirror_files import MirrorFiles, can_be_mirrored
+from dray.node.volumes.local.replaced_files import has_replaced_file
 from dray.node.volumes.local.store import CONTENT_TTL_S, VersionStore
 from dray.node.volumes.pool.blocking import run_to_end
 from dray.node.volumes.tree import remove_tree
@@ -84,9 +86,14 @@ class Mirrors:
             raise Unavailable(f"waits for the files of {directory.path} on {directory.node}")
         return str(await mirror.call(mirror.files.locate_mount_source))
 
-    async def execute(self, command: DirectoryCommand, state: MirrorState) -> MirrorState:
+    async def execute(
+        self, command: DirectoryCommand, state: MirrorState, cluster_id: ClusterId
+    ) -> MirrorState:
         """Execute a command of the leader that transfers no files."""
         mirror = self._get(command.project)
+        if command.action is DirectoryAction.LOCATE and state.task_ids:
+            outdated = await self._list_outdated(command.path, state.task_ids, cluster_id)
+            return MirrorState(task_ids=outdated)
         if command.action is DirectoryAction.LOCATE:
             return await mirror.call(mirror.files.read_state)
         if command.action is DirectoryAction.UPDATE:
@@ -99,6 +106,20 @@ class Mirrors:
         if command.action is DirectoryAction.CHECK:
             return await mirror.call(mirror.files.inspect, command.path)
         return await mirror.call(mirror.files.capture, command.path, state.sequence)
+
+    async def _list_outdated(
+        self, path: str, task_ids: Sequence[TaskId], cluster_id: ClusterId
+    ) -> tuple[TaskId, ...]:
+        """Return the tasks whose containers have a file that was replaced at a path."""
+        if not await asyncio.to_thread(os.path.isfile, path):
+            return ()
+        outdated = [
+            task_id
+            for task_id in task_ids
+            for container in await self._runtime.list_containers(cluster_id, task_id=task_id)
+            if container.is_alive and await asyncio.to_thread(has_replaced_file, container, path)
+        ]
+        return tuple(outdated)
 
     async def sweep(self, now_unix_s: float) -> None:
         """Remove the mirrors that no container has, and that the leader no longer refreshes."""

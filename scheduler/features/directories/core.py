@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -11,6 +11,7 @@ from dray.model import (
     Availability,
     NodeRecord,
     ServerDirectory,
+    ServiceKey,
     ServiceRecord,
     VolumeSpec,
 )
@@ -101,6 +102,28 @@ def _list_mirrored(snapshot: Snapshot, record: ServiceRecord) -> set[ServerDirec
             for node in snapshot.nodes.values()
         )
     }
+
+
+def list_server_tasks(
+    snapshot: Snapshot, project: str, services: Collection[str]
+) -> dict[ServerDirectory, dict[TaskId, str]]:
+    """Return the tasks that mount a server's path on that server, each with its service.
+
+    Those that a forced update is about to replace are left out.
+    """
+    found: defaultdict[ServerDirectory, dict[TaskId, str]] = defaultdict(dict)
+    for name in services:
+        if (record := snapshot.services.get(key := ServiceKey(project, name))) is None:
+            continue
+        for directory in list_start_needs(record).mirrors:
+            node_id = snapshot.node_names.get(directory.node)
+            assignment = snapshot.assignments.get(node_id) if node_id else None
+            for task in assignment.tasks if assignment else ():
+                if task.slot.service_key == key and not task.stop:
+                    used = snapshot.service_revision(key, task.service_revision) or record
+                    if used.spec.task.force == record.spec.task.force:
+                        found[directory][task.task_id] = name
+    return found
 
 
 def list_copies(

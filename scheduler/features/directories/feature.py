@@ -44,7 +44,11 @@ from dray.scheduler.features.directories.core import (
     suits_new_volume,
 )
 from dray.scheduler.features.directories.distribution import Distribution
-from dray.scheduler.features.directories.mirroring import Mirroring, inspect_server_directory
+from dray.scheduler.features.directories.mirroring import (
+    Mirroring,
+    inspect_server_directory,
+    list_outdated_services,
+)
 from dray.scheduler.features.directories.retirement import Retirement
 from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.features.volumes.handlers.inventory import NODES_MAX, InventoryHandlers
@@ -109,6 +113,9 @@ class DirectoryHandlers(RelayHandlers):
             )
             for item in request.server_directories
         ]
+        outdated = await list_outdated_services(
+            self._environment, project, set(request.checked_services)
+        )
         state = self._states.current()
         pins = state.snapshot.volume_pins.values()
         volumes = {pin.volume for pin in pins if pin.project == project and not pin.is_removed}
@@ -118,6 +125,7 @@ class DirectoryHandlers(RelayHandlers):
             is_tenant=is_tenant,
             server_directories=tuple(server_directories),
             has_mirrors=True,
+            outdated_services=outdated,
         )
         return HandlerResult(response, state)
 

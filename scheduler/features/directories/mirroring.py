@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -17,7 +17,12 @@ from dray.cluster.mirrors import name_mirror
 from dray.errors import DrayError
 from dray.model import ServerDirectory
 from dray.names import NodeId
-from dray.scheduler.features.directories.core import HOLDERS_MIN, MirrorUsers, list_mirror_users
+from dray.scheduler.features.directories.core import (
+    HOLDERS_MIN,
+    MirrorUsers,
+    list_mirror_users,
+    list_server_tasks,
+)
 from dray.scheduler.features.directories.distribution import POLL_INTERVAL_S, RECHECK_INTERVAL_S
 from dray.scheduler.nodes.core.directories import Version, rank_holders
 from dray.scheduler.nodes.directories import (
@@ -52,6 +57,23 @@ async def inspect_server_directory(
     except DrayError as error:
         return DirectoryReport(directory.node, problem=error.message)
     return DirectoryReport(directory.node, mirror=state)
+
+
+async def list_outdated_services(
+    environment: SchedulerEnvironment, project: str, services: Collection[str]
+) -> tuple[str, ...]:
+    """Return the services with a container that still has a file that its server has replaced.
+
+    Raises:
+        DrayError: A server that is ready has not responded.
+    """
+    snapshot, outdated = environment.mirror.snapshot, set[str]()
+    for directory, tasks in list_server_tasks(snapshot, project, services).items():
+        if (server := snapshot.node_names[directory.node]) in list_ready_nodes(environment):
+            asked = MirrorState(task_ids=tuple(tasks))
+            state = await ask_mirror(environment, server, directory, DirectoryAction.LOCATE, asked)
+            outdated.update(name for task_id, name in tasks.items() if task_id in state.task_ids)
+    return tuple(sorted(outdated))
 
 
 class MirroredDirectory:

@@ -48,7 +48,7 @@ from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.node_checks import ImageCheck
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import takeover_key, volume_key
+from dray.scheduler.store.core.keys import assignment_key, takeover_key, volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
@@ -64,7 +64,15 @@ from dray.views import (
 )
 from tests.contract.client.commands import run_command
 from tests.contract.client.directory_nodes import NAME, two_nodes
-from tests.support.builders import a_container, a_service, node_id, task_id
+from tests.support.builders import (
+    a_container,
+    a_service,
+    a_slot,
+    a_snapshot,
+    a_task,
+    node_id,
+    task_id,
+)
 
 SHARED = VolumeKey("cms", make_directory_volume_name("cms", "../shared"))
 CERTS = "./certs:/certs:ro"
@@ -157,6 +165,34 @@ async def test_a_read_only_file_is_the_servers_own_and_reaches_a_command_elsewhe
         assert "./pem is not sent" in await up(rig, "pc/site", file)
         await up(rig, "other/site", file)
         assert await get_mount(client) == mount
+
+
+async def test_up_replaces_only_the_containers_that_have_a_replaced_file(tmp_path, up):
+    """This process stands for the container, and a hard link for its mount."""
+    file, path, mounted = "./pem:/pem:ro", tmp_path / "server/site/pem", tmp_path / "mounted"
+    async with two_nodes(tmp_path) as (rig, client):
+        await rig.write({"server/site/pem": "first"})
+        await up(rig, "server/site", file)
+        await asyncio.to_thread(os.link, path, mounted)
+        mounts = ((str(mounted), str(path)),)
+        container = Mock(container_id="", pid=os.getpid(), mount_sources=mounts)
+        rig.nodes[node_id(1)].runtime.list_containers = AsyncMock(return_value=[container])
+        tasks = {1: [a_task(1, a_slot(1, "web", "site"))]}
+        assignment = a_snapshot([], tasks).assignments[node_id(1)]
+        await rig.made.write(Put(assignment_key(node_id(1)), encode(assignment)))
+
+        async def count_replacements(text, *flags, is_in_place=False):
+            if not is_in_place:
+                await asyncio.to_thread(path.unlink)
+            await rig.write({"server/site/pem": text})
+            await up(rig, "server/site", file, *flags)
+            return (await client.get_project("site")).spec.services[0].task.force
+
+        assert await count_replacements("later", is_in_place=True) == 0
+        assert await count_replacements("later") == 0
+        assert await count_replacements("third", "--no-recreate") == 0
+        assert await count_replacements("third") == 1
+        assert await count_replacements("third") == 1  # that update is still under way
 
 
 async def test_a_node_gets_a_servers_directory_before_a_task_stops(tmp_path, up, monkeypatch):

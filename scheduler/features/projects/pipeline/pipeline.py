@@ -18,7 +18,7 @@ from dray.cluster.exits import has_ended
 from dray.cluster.migrations import may_be_working
 from dray.convert import from_proto, to_proto
 from dray.deploy.source import describe_source_change
-from dray.errors import DeployTimedOut, FailedPrecondition, RevisionConflict
+from dray.errors import DeployTimedOut, DrayError, FailedPrecondition, RevisionConflict
 from dray.model import ProjectSource, ProjectSpec, ServiceSpec, StoreRevision
 from dray.names import id_bytes
 from dray.scheduler.application.feature import Application
@@ -55,6 +55,7 @@ from dray.views import (
     DeployResult,
     ImageProgress,
     ListServicesResponse,
+    LocateDirectoriesResponse,
     ReadRelease,
     ScaleServicesResponse,
     ServiceChange,
@@ -335,10 +336,32 @@ class _Plan:
             project = recreation.keep_deployed_services(project, deployed, updated)
             await self._refuse_replacements(project)
         else:
-            replaced = replaced.union(self._submission.outdated_services)
+            outdated = await self._list_outdated_services(project)
+            replaced = replaced.union(self._submission.outdated_services, outdated)
         if scope.recreates_all:
             return project
         return recreation.force_replacement(project, deployed, replaced)
+
+    async def _list_outdated_services(self, project: ProjectSpec) -> tuple[str, ...]:
+        """Return the services whose containers have a read-only file that was replaced."""
+        checked = [
+            spec.name
+            for spec in project.services
+            if any(mount.server_directory for mount in spec.task.container.mounts)
+        ]
+        if not checked or self._scope.recreates_all:
+            return ()
+        request = cluster_pb2.LocateDirectoriesRequest(
+            project=project.name, dry_run=True, checked_services=checked
+        )
+        try:
+            return (await self._calls.call(request, LocateDirectoriesResponse)).outdated_services
+        except DrayError as error:  # the deployment may be what takes them off a broken node
+            self._notices.warn(
+                f"containers of {', '.join(checked)} may still have files that their server has "
+                f"replaced: {error.message}"
+            )
+            return ()
 
     async def _refuse_replacements(self, project: ProjectSpec) -> None:
         """Refuse `--no-recreate` if it still replaces a running task."""
