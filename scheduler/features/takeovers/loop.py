@@ -88,7 +88,7 @@ class TakeoverLoop:
             return True
         if takeover.keeps_containers and progress.find_closing_reason(snapshot, takeover):
             return True
-        if takeover.phase is TakeoverPhase.DONE and not takeover.is_saved:
+        if progress.needs_saving(snapshot, takeover):
             return True
         age_s = self._environment.clock.unix_s() - takeover.started_unix_s
         if takeover.project in snapshot.projects or age_s <= RETENTION_S:
@@ -145,7 +145,7 @@ class TakeoverLoop:
         ):
             closing = replace(takeover, phase=TakeoverPhase.CLOSING, closing_reason=why)
             await self._store(takeover, closing)
-        elif takeover.phase is TakeoverPhase.DONE and not takeover.is_saved:
+        elif progress.needs_saving(snapshot, takeover):
             await self._save_later(takeover)
         else:
             await self._commit(snapshot, takeover, [Delete(takeover_key(takeover.project))])

@@ -214,7 +214,10 @@ async def test_containers_that_were_not_saved_are_saved_later(monkeypatch):
         await rig.start()
         await rig.change(phase=TakeoverPhase.DONE)
         await rig.begin_term()
-        assert not (await rig.wait(TakeoverPhase.DONE, has_problem=True)).is_saved
+        assert not (unsaved := await rig.wait(TakeoverPhase.DONE, has_problem=True)).is_saved
+        # Not after `down`: its user may have gone back to those containers by hand.
+        driver = loop.TakeoverLoop(rig.made.first.app, FENCE)
+        assert not driver._is_due(replace(rig.snapshot, projects={}), unsaved)
         rig.errors.clear()
         assert (await rig.wait(TakeoverPhase.DONE)).is_saved
 

@@ -19,7 +19,7 @@ from dray.scheduler.store.core.records import JobVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.usage_records import PortsVerdict
 from dray.scheduler.store.interface import Put
-from dray.views import Problem, SlotState, Takeover
+from dray.views import Problem, SlotState, Takeover, TakeoverPhase
 
 _PROBLEM_GRACE_S: Final = 30.0
 _FAILING_STATES: Final = frozenset({SlotState.UNHEALTHY, SlotState.FAILED})
@@ -104,6 +104,13 @@ def list_inherited_verdicts(snapshot: Snapshot, takeover: Takeover) -> Iterator[
             published = sorted({port.published for port in tcp if port.target in ports} - {0})
             expected = ExpectedPorts(tuple(sorted(ports)), published=tuple(published))
             yield Put(listeners_key(key), encode(PortsVerdict(key, expected)))
+
+
+def needs_saving(snapshot: Snapshot, takeover: Takeover) -> bool:
+    """Return whether Compose's containers are to be saved; after `down`, users may use them."""
+    is_unsaved = takeover.phase is TakeoverPhase.DONE and not takeover.is_saved
+    record = snapshot.projects.get(takeover.project)
+    return is_unsaved and record is not None and not record.is_removing
 
 
 def find_closing_reason(snapshot: Snapshot, takeover: Takeover) -> str:
