@@ -115,8 +115,8 @@ def test_import_compose_keeps_the_volumes_after_failure_undo_and_success(
         assert _is_served(cluster, host)
         log = host.exec(["docker", "exec", "the-db", "cat", "/anonymous/log", "/key"]).stdout
         assert log == "later\nstarted\nmark\n"
-        for suffix in ("", "-wal"):
-            host.exec(["docker", "cp", f"the-db:/app.db{suffix}", f"{tmp_path}/now.db{suffix}"])
+        host.exec(["docker", "exec", "the-db", "test", "!", "-e", "/app.db-wal"])
+        host.exec(["docker", "cp", "the-db:/app.db", f"{tmp_path}/now.db"])
         assert count_rows(tmp_path / "now.db") == 20
 
         cluster.dray(*command, limit_s=120.0)
