@@ -106,6 +106,7 @@ class NodeState:
         """Return what planning sees of the node."""
         if self.cached_observation is None:
             is_connected = self.stream.kind is StreamKind.UP
+            adopted = {n: v.is_from_compose for n, v in self.volumes.items() if v.is_adopted}
             self.cached_observation = NodeObservation(
                 self.condition,
                 self.since_unix_s,
@@ -120,9 +121,7 @@ class NodeState:
                 },
                 has_reported_all_volumes=self.has_all_volumes,
                 unreadable_volumes=frozenset(n for n, v in self.volumes.items() if v.is_unreadable),
-                adopted_volumes={
-                    n: v.is_from_compose for n, v in self.volumes.items() if v.is_adopted
-                },
+                adopted_volumes=adopted,
                 database_volumes=frozenset(n for n, v in self.volumes.items() if v.has_database),
                 kept_volumes=self.kept_volumes,
                 layers={layer.task_id: layer for layer in self.layers or ()},
