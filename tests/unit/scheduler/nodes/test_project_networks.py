@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dray.cluster.node_messages import ProjectNetwork
 from dray.model import NetworkSpec, ProjectSpec
-from dray.scheduler.nodes.core.project_networks import list_project_networks
+from dray.scheduler.nodes.core.project_networks import NETWORKS_MAX, list_project_networks
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
@@ -38,3 +38,10 @@ def test_a_tenant_cannot_take_a_name_on_the_hosts():
     networks = (NetworkSpec("default", "team_default"), NetworkSpec("proxy", "proxy"))
     found = list_networks(project("team", *networks), users=[User("kim", Role.TENANT, ("team",))])
     assert [network.name for network in found] == ["team_default"]
+
+
+def test_a_project_with_too_many_networks_displaces_no_other():
+    """The nodes would remove the others' networks."""
+    many = (NetworkSpec(f"n{number}", f"a_n{number}") for number in range(NETWORKS_MAX))
+    found = list_networks(project("a", *many), project("z", NetworkSpec("default", "z_default")))
+    assert (len(found), found[-1].name) == (NETWORKS_MAX, "z_default")
