@@ -26,6 +26,7 @@ from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.shutdown import stop_without_agent
 from dray.node.dns.handover import kill_previous_server
 from dray.node.features.floating.feature import remove_floating_addresses
+from dray.node.features.guests.feature import release_guests
 from dray.node.features.volumes.backups.health_check import remove_leftover_containers
 from dray.node.fence import stop_fence
 from dray.node.network.docker_network import DockerNetworkClient
@@ -169,6 +170,7 @@ async def clean_up(
                 hint="unmount it, move it elsewhere, and run the command again",
             )
         await networks.remove_guest_networks()
+        await asyncio.to_thread(release_guests, installation.run_dir)
         await networks.remove()
         await asyncio.to_thread(stop_fence, installation.run_dir)
         await asyncio.to_thread(kill_previous_server, installation.run_dir / "names")

@@ -129,10 +129,11 @@ class DockerNetworkClient:
     async def remove_guest_networks(self) -> None:
         """Remove the networks through which plain containers join those of projects.
 
-        The engine asks the driver first, so this serves it in place of the daemon.
+        Their containers are disconnected, and keep running. The engine asks the driver first, so
+        this serves it in place of the daemon: no user could disconnect them without that.
 
         Raises:
-            DrayError: A container runs on one of them, or the engine failed.
+            DrayError: The engine refused or failed.
         """
         listed = await self._client.call("GET", "/networks")
         paths = [f"/networks/{entry['Id']}" for entry in listed if entry["Driver"] == GUEST_DRIVER]
@@ -141,6 +142,7 @@ class DockerNetworkClient:
         async with serve_driver(_agree):
             for path in paths:
                 try:
+                    await self._disconnect_all(path)
                     await self._client.call("DELETE", path, blames_request=True)
                 except EngineApiError as error:
                     if error.status != 404:
@@ -148,6 +150,15 @@ class DockerNetworkClient:
                             to_single_line(error.message),
                             hint="stop or disconnect the containers on that network",
                         ) from error
+
+    async def _disconnect_all(self, path: str) -> None:
+        for endpoint in ((await self._client.call("GET", path)).get("Containers") or {}).values():
+            # By name, the engine also finds the endpoint of a container that is gone.
+            body: JsonObject = {"Container": endpoint.get("Name"), "Force": True}
+            with contextlib.suppress(EngineApiError):  # the removal reports one that has stayed
+                await self._client.call(
+                    "POST", f"{path}/disconnect", body=body, blames_request=True
+                )
 
     async def list_veth_indexes(self) -> frozenset[int]:
         """Return the interface indexes of the host side of the containers' veth pairs.
