@@ -8,6 +8,7 @@ project's own service.
 from __future__ import annotations
 
 import hashlib
+import itertools
 import json
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass
@@ -15,15 +16,20 @@ from typing import Any, Final
 
 from dray.cluster.node_messages import ProjectNetwork
 from dray.model import Endpoint, Epoch, ServiceFacts, ServiceKey, ServiceRevision, SlotKey
+from dray.model.facts import FACTS_BYTES_MAX
 from dray.names import DOCKER_NETWORK, GUEST_DRIVER, GUEST_PROJECT, ID_BYTES, TaskId, id_text
 from dray.node.dns.core.hostnames import normalize_hostname
 from dray.node.dns.core.zone import DnsClient
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.network.core.observed import GUEST_VETH_PREFIX
 from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT
 
 NETWORK_OPTION: Final = "dray.network"  # the engine tells a driver only the id of a network
-GUESTS_MAX: Final = 1_024
+# Tasks need the rest of the node's addresses, and of what gossip carries for it.
+GUESTS_MAX: Final = 256
+GUEST_FACTS_BYTES_MAX: Final = FACTS_BYTES_MAX // 2
 NAMES_MAX: Final = 64  # of one guest
+NAMES_BYTES_MAX: Final = 4_096  # each name is published with its network's
 _LABEL_COMPOSE_NETWORK: Final = "com.docker.compose.network"
 _SHORT_ID_LENGTH: Final = 12
 _INTERFACE_NAME_LENGTH: Final = 15
@@ -42,6 +48,8 @@ class Guest:
         netns: The path of the container's network namespace; empty until it has joined.
         names: The container's name and aliases; empty until the engine has been asked.
         needs_interface: It is not the container's first one, and has no interface yet.
+        stand_in: A random name that replaces the network's while the cluster does not offer that.
+            A tenant may take the free name, and must not reach the guests that were left on it.
     """
 
     endpoint_id: str
@@ -51,6 +59,12 @@ class Guest:
     netns: str = ""
     names: tuple[str, ...] = ()
     needs_interface: bool = False
+    stand_in: str = ""
+
+    @property
+    def cluster_network(self) -> str:
+        """The network of which the filter, DNS and gossip take it for a member."""
+        return self.stand_in or self.network
 
     @property
     def task_id(self) -> TaskId:
@@ -84,7 +98,8 @@ def list_siblings(guest: Guest, guests: Iterable[Guest]) -> list[Guest]:
 
 def list_networks(guest: Guest, guests: Iterable[Guest]) -> tuple[str, ...]:
     """Return the networks of a guest's container, which sends to all of them from one address."""
-    return tuple(sorted({other.network for other in (guest, *list_siblings(guest, guests))}))
+    members = (guest, *list_siblings(guest, guests))
+    return tuple(sorted({member.cluster_network for member in members}))
 
 
 def build_facts(guests: Collection[Guest]) -> dict[ServiceKey, ServiceFacts]:
@@ -97,10 +112,20 @@ def build_facts(guests: Collection[Guest]) -> dict[ServiceKey, ServiceFacts]:
             Epoch(0, 0),
             address=guest.address,
             networks=list_networks(guest, guests),
-            aliases=tuple((guest.network, name) for name in guest.names),
+            aliases=tuple((guest.cluster_network, name) for name in guest.names),
         )
         facts[guest.service] = ServiceFacts(ServiceRevision(0), endpoints=(endpoint,))
     return facts
+
+
+def has_room(guests: Collection[Guest]) -> bool:
+    """Return whether a node with these guests can take another one."""
+    size_bytes = sum(
+        len(service_fact_name(service)) + len(value)
+        for service, facts in build_facts(guests).items()
+        if isinstance(value := encode_service_facts(facts), bytes)
+    )
+    return len(guests) < GUESTS_MAX and size_bytes < GUEST_FACTS_BYTES_MAX
 
 
 def build_dns_clients(guests: Collection[Guest]) -> dict[str, DnsClient]:
@@ -122,9 +147,12 @@ def read_names(container: Mapping[str, Any]) -> dict[str, tuple[str, ...]]:
         container["Config"].get("Hostname") or "",
     )
     names = {}
-    for endpoint in get_endpoints(container).values():
+    for network, endpoint in get_endpoints(container).items():
         valid = filter(None, map(normalize_hostname, (*own, *(endpoint.get("Aliases") or ()))))
-        names[endpoint.get("EndpointID", "")] = tuple(sorted([*dict.fromkeys(valid)][:NAMES_MAX]))
+        unique = [*dict.fromkeys(valid)][:NAMES_MAX]
+        totals = itertools.accumulate(len(network) + len(name) for name in unique)
+        kept = (n for n, total in zip(unique, totals, strict=True) if total <= NAMES_BYTES_MAX)
+        names[endpoint.get("EndpointID", "")] = tuple(sorted(kept))
     return names
 
 
@@ -158,6 +186,7 @@ def parse_guests(data: bytes | None) -> list[Guest]:
                 netns=str(entry["netns"]),
                 names=tuple(map(str, entry["names"])),
                 needs_interface=bool(entry["needs_interface"]),
+                stand_in=str(entry["stand_in"]),
             )
             for entry in json.loads(data or b"[]")[:GUESTS_MAX]
         ]

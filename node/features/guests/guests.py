@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
+from typing import Final
 
 from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
@@ -15,12 +17,14 @@ from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.model import ServiceFacts, ServiceKey
 from dray.node.dns.service import NodeDns
 from dray.node.features.guests import core, plumbing
-from dray.node.features.guests.core import GUESTS_MAX, Guest
+from dray.node.features.guests.core import Guest
 from dray.node.interfaces import Discovery
 from dray.node.network.core.table.ruleset import AddressLayout
 from dray.node.network.network import OverlayNetwork
 from dray.node.system.files import read_file
 from dray.utils.atomic_files import write_file
+
+_STAND_IN_BYTES: Final = 16
 
 
 class Guests:
@@ -40,6 +44,7 @@ class Guests:
         self._discovery = discovery
         self._log = log
         self._guests: dict[str, Guest] = {}
+        self._offered: Set[str] = frozenset()
         self._published: Mapping[ServiceKey, ServiceFacts] = {}
         self._left_events: dict[str, threading.Event] = {}  # by namespace
         self._lock = asyncio.Lock()
@@ -76,9 +81,13 @@ class Guests:
         """
         mtu = await self._network.ensure_bridge()
         async with self._lock:
-            if len(self._guests) >= GUESTS_MAX:
-                raise FailedPrecondition(f"{GUESTS_MAX} containers have joined on this node")
-            guest = Guest(endpoint_id, network, mac_address=mac_address)
+            if not core.has_room(self._guests.values()):
+                raise FailedPrecondition(
+                    f"this node has no room for more than its {len(self._guests)} plain "
+                    "containers on networks of projects"
+                )
+            stand_in = self._choose_stand_in(network)
+            guest = Guest(endpoint_id, network, mac_address=mac_address, stand_in=stand_in)
             try:
                 guest = await self._attach(guest)
                 await asyncio.to_thread(plumbing.create_veth, guest, mtu)
@@ -108,10 +117,33 @@ class Guests:
         return guest
 
     async def remove(self, endpoint_id: str) -> None:
-        """Detach a guest, if it exists."""
+        """Detach a guest; of an unknown one, a previous daemon may have made the veth pair."""
         async with self._lock:
-            if (guest := self._guests.get(endpoint_id)) is not None:
-                await self._remove(guest)
+            await self._remove(self._guests.get(endpoint_id) or Guest(endpoint_id, ""))
+
+    def set_offered(self, networks: Set[str]) -> None:
+        """Set the networks that the cluster offers; `apply_offered` moves the present guests."""
+        self._offered = networks
+
+    async def apply_offered(self) -> None:
+        """Keep the guests of the networks that are not offered among themselves, until they are.
+
+        Raises:
+            DrayError: The filter could not be written; the next call repeats that.
+        """
+        async with self._lock:
+            for endpoint_id in tuple(self._guests):
+                old = self._guests[endpoint_id]
+                if (stand_in := self._choose_stand_in(old.network)) == old.stand_in:
+                    continue
+                guest = self._guests[endpoint_id] = replace(old, stand_in=stand_in)
+                try:
+                    for member in (guest, *core.list_siblings(guest, self._guests.values())):
+                        await self._attach(member)
+                except BaseException:
+                    self._guests[endpoint_id] = old
+                    raise
+                await self._store()
 
     async def complete(self, names: Mapping[str, tuple[str, ...]]) -> None:
         """Give the guests of a running container their names, and the interfaces that they lack.
@@ -140,6 +172,12 @@ class Guests:
         """The addresses of the node and the cluster."""
         return self._network.get_address_layout()
 
+    def _choose_stand_in(self, network: str) -> str:
+        if network in self._offered:
+            return ""
+        taken = (guest.stand_in for guest in self._guests.values() if guest.network == network)
+        return next(filter(None, taken), "") or secrets.token_hex(_STAND_IN_BYTES)
+
     async def _attach(self, guest: Guest) -> Guest:
         networks = core.list_networks(guest, self._guests.values())
         attached = await self._network.attach_guest(
@@ -160,9 +198,9 @@ class Guests:
         if siblings:
             await asyncio.to_thread(plumbing.restore_routes, guest.netns, self.layout)
         await self._store()
+        await self._network.release_addresses(guest.task_id)
         for sibling in siblings:
             await self._attach(sibling)
-        await self._network.release_addresses(guest.task_id)
 
     async def _store(self) -> None:
         self.publish()

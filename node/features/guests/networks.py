@@ -52,6 +52,7 @@ class GuestNetworks:
         """Set the networks of the cluster."""
         if networks != self._wanted:
             self._wanted = networks
+            self._guests.set_offered({network.name for network in networks})
             self._needs_sync.set()
 
     async def respond(self, call: str, request: Any) -> dict[str, Any]:
@@ -93,6 +94,7 @@ class GuestNetworks:
         while True:
             await self._needs_sync.wait()
             self._needs_sync.clear()
+            await self._guests.apply_offered()
             outdated, missing = core.plan_networks(self._wanted, await self.list_networks())
             self._has_outdated = bool(outdated)
             created = {network.name: await self._create(network) for network in missing}
