@@ -177,11 +177,9 @@ class Agent:
         self.replaced = self._make_replaced_containers()
         notify, make_way = self.volumes_changed.notify, self.remove_kept_containers
         self.volume_remover = VolumeRemover(parts.runtime, self.tasks, parts.log, notify, make_way)
-        self.volume_keeping = VolumeKeeping(
-            parts.runtime, parts.disk.path, self.volumes_changed, parts.log
-        )
+        self.data_directory = path = parts.disk.path
+        self.volume_keeping = VolumeKeeping(parts.runtime, path, self.volumes_changed, parts.log)
         parts.runtime.while_removing = self.volume_keeping.while_removing
-        self.data_directory = parts.disk.path
         self.pauses = PauseRegistry(parts.disk.path / "pauses", parts.clock, self._is_in_transition)
         self.log_reader_counts = LogReaderCounts()
         self.log_archive = LogArchive(parts.disk.path, settings.log_retention, clock, parts.log)
