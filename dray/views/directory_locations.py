@@ -18,11 +18,14 @@ class MirrorState:
         digest: The SHA-256 of its manifest, in hex; empty: there is none.
         sequence: A later version has a higher number.
         task_ids: In a command: the node's tasks that were assigned before the directory was read.
-            `LOCATE` reports those of them whose containers have another file than the one at the
-            node's path.
         content_digest: In a report: identifies the names and contents of the files, without their
             owners and modes.
         is_missing: In a report: the directory no longer exists, or its node was removed.
+        finds_outdated: In a `LOCATE`: report those of `task_ids` whose containers started with a
+            file that the server has replaced. Another node is told the server's `digest` and
+            `file_age_s`.
+        file_age_s: How long ago the server's single file was created; 0: it is a directory, or that
+            is unknown.
     """
 
     digest: str = ""
@@ -30,6 +33,8 @@ class MirrorState:
     task_ids: tuple[TaskId, ...] = ()
     content_digest: str = ""
     is_missing: bool = False
+    finds_outdated: bool = False
+    file_age_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

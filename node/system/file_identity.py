@@ -29,3 +29,8 @@ def read_identity(path: str) -> str | None:
         return None if is_missing else ""
     mask, inode, seconds, nanoseconds = _STATX_FIELDS.unpack_from(buffer)
     return f"{inode}@{seconds}.{nanoseconds:09d}" if mask & _STATX_BTIME and seconds else ""
+
+
+def read_birth_unix_s(path: str) -> float:
+    """Return when a file was created; 0: it is missing, or that is unknown. Blocks."""
+    return float((read_identity(path) or "").partition("@")[2] or 0)

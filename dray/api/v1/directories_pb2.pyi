@@ -206,6 +206,8 @@ class MirrorState(_message.Message):
     TASK_IDS_FIELD_NUMBER: _builtins.int
     CONTENT_DIGEST_FIELD_NUMBER: _builtins.int
     IS_MISSING_FIELD_NUMBER: _builtins.int
+    FINDS_OUTDATED_FIELD_NUMBER: _builtins.int
+    FILE_AGE_S_FIELD_NUMBER: _builtins.int
     digest: _builtins.str
     """The SHA-256 of its manifest, in hex; empty: there is none."""
     sequence: _builtins.int
@@ -214,11 +216,15 @@ class MirrorState(_message.Message):
     """In a report: identifies the names and contents of the files, without their owners and modes."""
     is_missing: _builtins.bool
     """In a report: the directory no longer exists, or its node was removed."""
+    finds_outdated: _builtins.bool
+    """In a `LOCATE`: report those of `task_ids` whose containers started with a file that the server
+    has replaced. Another node is told the server's `digest` and `file_age_s`.
+    """
+    file_age_s: _builtins.float
+    """How long ago the server's single file was created; 0: it is a directory, or that is unknown."""
     @_builtins.property
     def task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """In a command: the node's tasks that were assigned before the directory was read. `LOCATE`
-        reports those of them whose containers have another file than the one at the node's path.
-        """
+        """In a command: the node's tasks that were assigned before the directory was read."""
 
     def __init__(
         self,
@@ -228,10 +234,12 @@ class MirrorState(_message.Message):
         task_ids: _abc.Iterable[_builtins.bytes] | None = ...,
         content_digest: _builtins.str = ...,
         is_missing: _builtins.bool = ...,
+        finds_outdated: _builtins.bool = ...,
+        file_age_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_digest", b"content_digest", "digest", b"digest", "is_missing", b"is_missing", "sequence", b"sequence", "task_ids", b"task_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_digest", b"content_digest", "digest", b"digest", "file_age_s", b"file_age_s", "finds_outdated", b"finds_outdated", "is_missing", b"is_missing", "sequence", b"sequence", "task_ids", b"task_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from dray.clock import SystemClock
 from dray.cluster.mirrors import name_mirror
 from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
 from dray.model import BindOptions, Mount, MountKind, ServerDirectory
 from dray.names import ClusterId, TaskId
-from dray.node.runtime.interface import Runtime
+from dray.node.runtime.interface import Container, Runtime
+from dray.node.system.file_identity import read_birth_unix_s
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.local.mirror_files import MirrorFiles, can_be_mirrored
@@ -53,6 +56,7 @@ class Mirrors:
         self.versions = LocalDirectories(runtime, root, log)  # sends and receives them
         self._mirrors: dict[str, _Mirror] = {}
         self._updated = ChangeSignal()
+        self._clock = SystemClock()  # that of the files and of the engine
 
     async def prepare_mounts(self, mounts: Sequence[Mount], task_id: TaskId) -> tuple[Mount, ...]:
         """Return a task's mounts, with bind mounts in place of the servers' directories.
@@ -91,9 +95,10 @@ class Mirrors:
     ) -> MirrorState:
         """Execute a command of the leader that transfers no files."""
         mirror = self._get(command.project)
-        if command.action is DirectoryAction.LOCATE and state.task_ids:
-            outdated = await self._list_outdated(command.path, state.task_ids, cluster_id)
-            return MirrorState(task_ids=outdated)
+        if command.action is DirectoryAction.LOCATE and state.finds_outdated:
+            if state.digest:
+                return await self._check_mirrored_file(mirror, state, cluster_id)
+            return await self._check_own_file(command.path, state.task_ids, cluster_id)
         if command.action is DirectoryAction.LOCATE:
             return await mirror.call(mirror.files.read_state)
         if command.action is DirectoryAction.UPDATE:
@@ -107,19 +112,49 @@ class Mirrors:
             return await mirror.call(mirror.files.inspect, command.path)
         return await mirror.call(mirror.files.capture, command.path, state.sequence)
 
-    async def _list_outdated(
+    async def _check_own_file(
         self, path: str, task_ids: Sequence[TaskId], cluster_id: ClusterId
-    ) -> tuple[TaskId, ...]:
-        """Return the tasks whose containers have a file that was replaced at a path."""
+    ) -> MirrorState:
+        """Report the age of this server's file, and the tasks that still have an earlier one."""
         if not await asyncio.to_thread(os.path.isfile, path):
-            return ()
+            return MirrorState()
         outdated = [
             task_id
+            for task_id, container in await self._list_running(task_ids, cluster_id)
+            if await asyncio.to_thread(has_replaced_file, container, path)
+        ]
+        born_unix_s = await asyncio.to_thread(read_birth_unix_s, path)
+        age_s = self._clock.unix_s() - born_unix_s if born_unix_s else 0.0
+        return MirrorState(task_ids=tuple(outdated), file_age_s=age_s)
+
+    async def _check_mirrored_file(
+        self, mirror: _Mirror, server: MirrorState, cluster_id: ClusterId
+    ) -> MirrorState:
+        """Report the tasks that started before the server replaced its file, with other content.
+
+        A mirror's file changes in place, but on the server these would get new containers.
+        """
+        born_unix_s = self._clock.unix_s() - server.file_age_s  # the clocks may differ
+
+        def read_change_unix_s() -> float:
+            if mirror.files.read_state().digest != server.digest:
+                return math.inf  # the change has not arrived yet
+            return mirror.files.locate_mount_source().stat().st_ctime
+
+        changed_unix_s = min(born_unix_s, await mirror.call(read_change_unix_s))
+        running = await self._list_running(server.task_ids, cluster_id)
+        outdated = (task_id for task_id, one in running if one.started_unix_s < changed_unix_s)
+        return MirrorState(task_ids=tuple(outdated))
+
+    async def _list_running(
+        self, task_ids: Sequence[TaskId], cluster_id: ClusterId
+    ) -> list[tuple[TaskId, Container]]:
+        return [
+            (task_id, container)
             for task_id in task_ids
             for container in await self._runtime.list_containers(cluster_id, task_id=task_id)
-            if container.is_alive and await asyncio.to_thread(has_replaced_file, container, path)
+            if container.is_alive
         ]
-        return tuple(outdated)
 
     async def sweep(self, now_unix_s: float) -> None:
         """Remove the mirrors that no container has, and that the leader no longer refreshes."""

@@ -11,7 +11,6 @@ from dray.model import (
     Availability,
     NodeRecord,
     ServerDirectory,
-    ServiceKey,
     ServiceRecord,
     VolumeSpec,
 )
@@ -104,25 +103,25 @@ def _list_mirrored(snapshot: Snapshot, record: ServiceRecord) -> set[ServerDirec
     }
 
 
-def list_server_tasks(
+def list_mounting_tasks(
     snapshot: Snapshot, project: str, services: Collection[str]
-) -> dict[ServerDirectory, dict[TaskId, str]]:
-    """Return the tasks that mount a server's path on that server, each with its service.
+) -> dict[ServerDirectory, dict[NodeId, dict[TaskId, str]]]:
+    """Return the tasks of some services that mount servers' paths, each with its service.
 
     Those that a forced update is about to replace are left out.
     """
-    found: defaultdict[ServerDirectory, dict[TaskId, str]] = defaultdict(dict)
-    for name in services:
-        if (record := snapshot.services.get(key := ServiceKey(project, name))) is None:
-            continue
-        for directory in list_start_needs(record).mirrors:
-            node_id = snapshot.node_names.get(directory.node)
-            assignment = snapshot.assignments.get(node_id) if node_id else None
-            for task in assignment.tasks if assignment else ():
-                if task.slot.service_key == key and not task.stop:
-                    used = snapshot.service_revision(key, task.service_revision) or record
-                    if used.spec.task.force == record.spec.task.force:
-                        found[directory][task.task_id] = name
+    found: dict[ServerDirectory, dict[NodeId, dict[TaskId, str]]] = {}
+    for node_id, assignment in snapshot.assignments.items() if services else ():
+        for task in assignment.tasks:
+            if task.slot.project != project or task.slot.service not in services or task.stop:
+                continue
+            if (record := snapshot.services.get(task.slot.service_key)) is None:
+                continue
+            used = snapshot.service_revision(task.slot.service_key, task.service_revision) or record
+            if used.spec.task.force == record.spec.task.force:
+                for directory in list_start_needs(used).mirrors:
+                    tasks = found.setdefault(directory, {}).setdefault(node_id, {})
+                    tasks[task.task_id] = task.slot.service
     return found
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -16,12 +16,12 @@ from dray.clock import sleep_in_step
 from dray.cluster.mirrors import name_mirror
 from dray.errors import DrayError
 from dray.model import ServerDirectory
-from dray.names import NodeId
+from dray.names import NodeId, TaskId
 from dray.scheduler.features.directories.core import (
     HOLDERS_MIN,
     MirrorUsers,
     list_mirror_users,
-    list_server_tasks,
+    list_mounting_tasks,
 )
 from dray.scheduler.features.directories.distribution import POLL_INTERVAL_S, RECHECK_INTERVAL_S
 from dray.scheduler.nodes.core.directories import Version, rank_holders
@@ -62,18 +62,46 @@ async def inspect_server_directory(
 async def list_outdated_services(
     environment: SchedulerEnvironment, project: str, services: Collection[str]
 ) -> tuple[str, ...]:
-    """Return the services with a container that still has a file that its server has replaced.
+    """Return the services with a container that started with a file that its server has replaced.
 
     Raises:
-        DrayError: A server that is ready has not responded.
+        DrayError: A node that is ready has not responded.
     """
-    snapshot, outdated = environment.mirror.snapshot, set[str]()
-    for directory, tasks in list_server_tasks(snapshot, project, services).items():
-        if (server := snapshot.node_names[directory.node]) in list_ready_nodes(environment):
-            asked = MirrorState(task_ids=tuple(tasks))
-            state = await ask_mirror(environment, server, directory, DirectoryAction.LOCATE, asked)
-            outdated.update(name for task_id, name in tasks.items() if task_id in state.task_ids)
+    outdated: set[str] = set()
+    mounting = list_mounting_tasks(environment.mirror.snapshot, project, services)
+    for directory, tasks in mounting.items():
+        outdated |= await _find_outdated(environment, directory, tasks)
     return tuple(sorted(outdated))
+
+
+async def _find_outdated(
+    environment: SchedulerEnvironment,
+    directory: ServerDirectory,
+    tasks: Mapping[NodeId, Mapping[TaskId, str]],
+) -> set[str]:
+    ready, outdated = set(list_ready_nodes(environment)), set[str]()
+    server = environment.mirror.snapshot.node_names.get(directory.node)
+    if server is None or server not in ready:
+        return outdated
+
+    async def check(node_id: NodeId, state: MirrorState) -> MirrorState:
+        services = tasks.get(node_id, {})
+        state = replace(state, task_ids=tuple(services), finds_outdated=True)
+        state = await ask_mirror(environment, node_id, directory, DirectoryAction.LOCATE, state)
+        outdated.update(name for task_id, name in services.items() if task_id in state.task_ids)
+        return state
+
+    age_s = (await check(server, MirrorState())).file_age_s
+    others = sorted(tasks.keys() & ready - {server})[:_NODES_ASKED_MAX]
+    if age_s > 0 and others:
+        state = await ask_mirror(
+            environment, server, directory, DirectoryAction.ADOPT, MirrorState()
+        )
+        checks = [check(n, replace(state, file_age_s=age_s)) for n in others if state.digest]
+        for result in await asyncio.gather(*checks, return_exceptions=True):
+            if isinstance(result, BaseException) and not outdated:
+                raise result
+    return outdated
 
 
 class MirroredDirectory:

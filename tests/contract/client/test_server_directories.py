@@ -167,28 +167,41 @@ async def test_a_read_only_file_is_the_servers_own_and_reaches_a_command_elsewhe
         assert await get_mount(client) == mount
 
 
-async def test_up_replaces_only_the_containers_that_have_a_replaced_file(tmp_path, up):
-    """This process stands for the container, and a hard link for its mount."""
+@pytest.mark.parametrize(("number", "is_refreshed"), [(1, False), (2, False), (2, True)])
+async def test_up_replaces_only_the_containers_that_have_a_replaced_file(
+    tmp_path, up, number, is_refreshed
+):
+    """This process stands for the container, and on the server a hard link for its mount."""
     file, path, mounted = "./pem:/pem:ro", tmp_path / "server/site/pem", tmp_path / "mounted"
     async with two_nodes(tmp_path) as (rig, client):
         await rig.write({"server/site/pem": "first"})
         await up(rig, "server/site", file)
         await asyncio.to_thread(os.link, path, mounted)
+        environment, node = rig.made.first.environment, node_id(number)
+        mirrors = MirroredDirectory(environment, *list_mirror_users(environment.mirror.snapshot))
         mounts = ((str(mounted), str(path)),)
         container = Mock(container_id="", pid=os.getpid(), mount_sources=mounts)
-        rig.nodes[node_id(1)].runtime.list_containers = AsyncMock(return_value=[container])
-        tasks = {1: [a_task(1, a_slot(1, "web", "site"))]}
-        assignment = a_snapshot([], tasks).assignments[node_id(1)]
-        await rig.made.write(Put(assignment_key(node_id(1)), encode(assignment)))
+        rig.nodes[node].runtime.list_containers = AsyncMock(return_value=[container])
+        tasks = {number: [a_task(1, a_slot(1, "web", "site"))]}
+
+        async def start():
+            assert not await mirrors.refresh({})
+            container.started_unix_s = SystemClock().unix_s()
+            assignment = a_snapshot([], tasks).assignments[node]
+            await rig.made.write(Put(assignment_key(node), encode(assignment)))
+            await up(rig, "server/site", file)
 
         async def count_replacements(text, *flags, is_in_place=False):
             if not is_in_place:
                 await asyncio.to_thread(path.unlink)
             await rig.write({"server/site/pem": text})
+            assert not (is_refreshed and await mirrors.refresh({}))
             await up(rig, "server/site", file, *flags)
             return (await client.get_project("site")).spec.services[0].task.force
 
+        await start()
         assert await count_replacements("later", is_in_place=True) == 0
+        await start()
         assert await count_replacements("later") == 0
         assert await count_replacements("third", "--no-recreate") == 0
         assert await count_replacements("third") == 1
