@@ -19,7 +19,7 @@ known-unit-with-plugin-path:
     - script: set -e; dc=/usr/libexec/docker/cli-plugins/docker-compose; $dc down; $dc up -d
     - bin/state
 
-# goauthentik/authentik, website/docs/troubleshooting/postgres/upgrade_docker.md
+# goauthentik/authentik, the page troubleshooting/postgres/upgrade_docker of its website
 known-upgrade-after-down:
   before: bin/start
   steps:
@@ -75,7 +75,7 @@ known-pause-and-archive:
   steps:
     - script: |
         set -e; dc="docker-compose -f $PWD/compose.yaml -f $PWD/compose.override.yaml"
-        $dc pause && tar -czpf backup.tgz db
+        $dc pause && tar -czpf backup.tgz db && true
         $dc unpause
     - tar -xzOf backup.tgz db/table; bin/state
 

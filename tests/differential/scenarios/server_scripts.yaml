@@ -52,7 +52,7 @@ server-05-rollback-by-tag:
     - script: docker-compose down; docker tag $PROJECT-web:previous $PROJECT-web:latest; docker-compose up -d; echo done
     - bin/state
 
-# smajti1/fakturomat, docs/postgres.md
+# smajti1/fakturomat, postgres.md in its documentation
 server-06-upgrade-database:
   before: bin/start
   steps:
