@@ -157,8 +157,8 @@ class LocateDirectoriesResponse:
         server_directories: One for each of the request's `server_directories`, with a `mirror` or a
             `problem`.
         has_mirrors: All nodes can mirror a server's directory.
-        outdated_services: Those of `checked_services` with a container that still has a replaced
-            file.
+        outdated_services: The checked services with a container that started with a file that was
+            replaced since.
     """
 
     header: ResponseHeader = NO_HEADER

@@ -9626,7 +9626,7 @@ class LocateDirectoriesResponse(_message.Message):
 
     @_builtins.property
     def outdated_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those of `checked_services` with a container that still has a replaced file."""
+        """The checked services with a container that started with a file that was replaced since."""
 
     def __init__(
         self,
