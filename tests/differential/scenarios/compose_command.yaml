@@ -89,7 +89,7 @@ compose-lists-images-processes-and-usage:
     - compose stats --no-stream --aggregate --format json | $PYTHON -c 'import json, sys; row = json.load(sys.stdin); print(sorted(row), row["Containers"], row["PIDs"])'
     - compose stats --no-stream --all-projects | awk 'NR == 1 || $1 == ENVIRON["PROJECT"] {print $1, $2, $NF}'
     - compose stats --aggregate web
-    - compose volumes; compose volumes -q web; compose volumes --format '{{.Name}} {{.Scope}}' other
+    - compose volumes | sort; compose volumes -q web; compose volumes --format '{{.Name}} {{.Scope}}' other
 
 compose-events-follow-the-containers:
   compose: {services: {web: *trapping}}
@@ -163,7 +163,7 @@ compose-pushes-and-removes-images:
   steps:
     - compose build --build-arg V=${PROJECT}1 >&2; compose push -q --include-deps; ./pushed
     - compose build --push --build-arg V=${PROJECT}2 >&2; ./pushed
-    - TAG=unbuilt compose push; echo $?; TAG=unbuilt compose push --ignore-push-failures
+    - TAG=unbuilt compose push; echo $?; TAG=unbuilt compose push --ignore-push-failures >&2
     - TAG=unbuilt compose push --ignore-missing
     - compose up -d >&2; compose down --rmi local; docker images -q $PROJECT-unnamed | wc -l; docker images -q $REGISTRY/$PROJECT:1 | wc -l
     - compose down --rmi all; docker images -q $REGISTRY/$PROJECT:1 | wc -l
