@@ -74,7 +74,7 @@ class PlainProgressStream:
     """A text stream that also takes events; Ansible asks a Compose before 2.29 for this form."""
 
     def __init__(self, stream: TextIO) -> None:
-        self._stream = get_raw_stream(stream)
+        self._stream = stream
 
     def write_step(self, resource: str, step: str, parent: str) -> None:
         """Write an event; this form has no word for a service."""

@@ -102,6 +102,8 @@ def test_only_known_modules_write_unescaped_text() -> None:
         "base/render.py",
         "terminal/status_line.py",
         "terminal/attach.py",
+        "terminal/json_progress.py",  # JSON escapes control characters
+        "workflows/takeover/local_containers.py",
         "workflows/listings/resources.py",  # only the sequence that clears the screen
         "workflows/logs/job_output.py",
     }
