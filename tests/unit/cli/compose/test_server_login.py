@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli.__main__ import main
+from dray.cli.app import main
 from dray.cli.workflows.takeover import local_commands, local_containers, login, plugin_login
 from dray.cli.workflows.takeover.plugin_process import find_config_variables
 from dray.contexts import store
