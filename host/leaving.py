@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 from dray.contexts.saved_context import NODE_LOGIN_DIRECTORY
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition
-from dray.host.core.units import VPN_DROP_IN
+from dray.host.core.units import SEALS_LINK, SEALS_UNIT, VPN_DROP_IN
 from dray.host.layout import HostLayout
 from dray.host.supervision.services import has_custom_docker_api_unit
 from dray.machine.compose_plugin import ComposePlugin
@@ -298,7 +298,7 @@ def existing_dray_paths(layout: HostLayout) -> list[Path]:
         if name != "docker-api" or not has_custom_docker_api_unit(units)
     ]
     paths += [units / f"dray-{name}.{kind}" for name in names for kind in kinds]
-    paths.append((units / VPN_DROP_IN).parent)
+    paths += [(units / VPN_DROP_IN).parent, units / SEALS_LINK, units / SEALS_UNIT]
     return [
         path for path in (*paths, layout.settings_directory) if path.exists() or path.is_symlink()
     ]

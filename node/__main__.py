@@ -68,7 +68,10 @@ def _run_config_or_doctor(action: str, arguments: Sequence[str]) -> int:
 async def _serve(settings: NodeSettings) -> None:
     from dray.node.session.early_renewal import renew_before_start
 
-    await renew_before_start(settings)
+    await renew_before_start(settings)  # after a reboot it has nothing to do
+    from dray.node.volumes.pool.boot_seals import restore_seals
+
+    await asyncio.to_thread(restore_seals, settings.data_dir, get_logger("node"))
     from dray.node.server import Server  # slow, and the short commands do without it
 
     gc.collect()

@@ -146,11 +146,11 @@ def remove_markers(record_file: Path) -> None:
 def has_incomplete_units(root: Path) -> bool:
     """Return whether systemd runs the node, and lacks something that `dray join` installs today.
 
-    The drop-in for VPNs stands for all later settings: it came last, and is written with them.
+    The unit for seals stands for all later settings: it came last, and is written with them.
     """
     units = root / "etc/systemd/system"
     if not (root / "run/systemd/system").is_dir() or not (units / "dray-node.service").is_file():
         return False
     is_set_up_by_dray = (root / "etc/dray/node.toml").exists()
     lacks_docker_api = is_set_up_by_dray and not (units / "dray-docker-api.service").exists()
-    return lacks_docker_api or not (units / "dray-.service.d/10-vpn.conf").exists()
+    return lacks_docker_api or not (units / "seal-dray-paths.service").exists()

@@ -106,7 +106,6 @@ class Server:
         )
         try:
             await runtime.host_paths.protect_disks()  # before any container is stopped
-            await runtime.host_paths.restore_seals()  # after a reboot, jobs may be about to start
             config = await asyncio.to_thread(disk.read_config)
             if config is None or identity.cluster_id is None:
                 identity, config = await join_cluster(host, identity)

@@ -19,6 +19,29 @@ _OOM_SCORE_IN_UNIT: Final = re.compile(r"(?m)^OOMScoreAdjust=.*")
 _LATER_SETTINGS: Final = {"OOMPolicy": "continue", "MemoryMin": "160M"}
 SLICE_DROP_IN: Final = "system.slice.d/10-dray.conf"  # below the directory of the units
 VPN_DROP_IN: Final = "dray-.service.d/10-vpn.conf"  # systemd applies it to each dray-*.service
+# Not dray-*: the drop-in for VPNs would order it after the network, which makes a cycle.
+SEALS_UNIT: Final = "seal-dray-paths.service"
+SEALS_LINK: Final = f"sysinit.target.wants/{SEALS_UNIT}"
+_SEALS_UNIT_TEXT: Final = """\
+# Written by dray: jobs must not take a path whose data has moved away for an empty one.
+[Unit]
+Description=Make paths unreadable whose data dray has moved away
+DefaultDependencies=no
+After=local-fs.target
+# Cron and the services of timers start after basic.target.
+Before=basic.target dray-node.service shutdown.target
+Conflicts=shutdown.target
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+# /tmp is being cleaned at this time.
+Environment=TMPDIR=/run
+ExecStart=
+# The boot goes on without it.
+TimeoutStartSec=30
+TimeoutStopSec=2
+"""
 # The names come from `cmd/tailscaled` in tailscale/tailscale, `client/cmd/service.go` in
 # netbirdio/netbird, `debian` in zerotier/ZeroTierOne, and `examples/service_scripts` in
 # slackhq/nebula. Debian 12's package has only `nebula@.service`, whose instances are not covered.
@@ -83,6 +106,13 @@ def render_vpn_drop_in(interface: str) -> str:
         units += f" wg-quick@{interface}.service"
     comment = "# Written by dray: a shutdown needs the cluster's link to hand over its data."
     return f"{comment}\n[Unit]\nAfter={units}\n"
+
+
+def render_seals_unit(python: str) -> str:
+    """Return the unit that restores the seals of retired paths and moved volumes at boot."""
+    command = (python, "-P", "-m", "dray.node.volumes.pool.boot_seals")
+    # After a rollback, the release may lack that module.
+    return render_unit_file(_SEALS_UNIT_TEXT, command).replace("ExecStart=", "ExecStart=-")
 
 
 def render_trial_drop_in(installed: str, python: str) -> str:

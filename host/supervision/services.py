@@ -14,10 +14,13 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.host.addresses import find_interface
 from dray.host.core.log_text import render_log
 from dray.host.core.units import (
+    SEALS_LINK,
+    SEALS_UNIT,
     SLICE_DROP_IN,
     UNIT_STATE_PROPERTIES,
     VPN_DROP_IN,
     is_unit_running,
+    render_seals_unit,
     render_slice_drop_in,
     render_unit_file,
     render_vpn_drop_in,
@@ -27,7 +30,7 @@ from dray.host.layout import HostLayout
 from dray.host.settings_files import read_node_settings
 from dray.host.supervision.control import send_control_request
 from dray.host.supervision.daemons import Daemon, list_daemons
-from dray.utils.atomic_files import write_file
+from dray.utils.atomic_files import link_file, write_file
 from dray.utils.processes import run_process
 from dray.utils.programs import STDOUT
 
@@ -123,7 +126,8 @@ class SystemdServiceManager:
         if await asyncio.to_thread(files[0].exists):
             await self._run_systemctl("disable", units[0])
             if name == "node":
-                files += [self._unit_directory / path for path in (SLICE_DROP_IN, VPN_DROP_IN)]
+                others = (SLICE_DROP_IN, VPN_DROP_IN, SEALS_LINK, SEALS_UNIT)
+                files += [self._unit_directory / path for path in others]
             for file in files:
                 await asyncio.to_thread(file.unlink, missing_ok=True)
             await self._run_systemctl("daemon-reload")
@@ -191,6 +195,7 @@ class SystemdServiceManager:
                 if name == "node":
                     self._write_slice_drop_in()
                     self._write_vpn_drop_in()
+                    self._write_seals_unit(daemon)
         return has_units
 
     def _write_slice_drop_in(self) -> None:
@@ -207,6 +212,13 @@ class SystemdServiceManager:
             file.parent.mkdir(exist_ok=True)
             write_file(file, render_vpn_drop_in(interface).encode(), 0o644)
 
+    def _write_seals_unit(self, node: Daemon) -> None:
+        file, link = self._unit_directory / SEALS_UNIT, self._unit_directory / SEALS_LINK
+        if not file.is_symlink():  # otherwise the administrator has masked it
+            link.parent.mkdir(exist_ok=True)
+            link_file(link, file)
+            write_file(file, render_seals_unit(node.resolve_command()[0]).encode(), 0o644)
+
     def _install_units(self, daemon: Daemon) -> None:
         self._unit_directory.mkdir(parents=True, exist_ok=True)
         *sockets, name = self._list_unit_names(daemon.name)
@@ -221,6 +233,7 @@ class SystemdServiceManager:
         if daemon.name == "node":
             self._write_slice_drop_in()
             self._write_vpn_drop_in()
+            self._write_seals_unit(daemon)
         for socket_unit in sockets:
             (packaged,) = PACKAGED_UNITS_DIRECTORY.rglob(socket_unit)
             (self._unit_directory / socket_unit).write_text(packaged.read_text("utf-8"), "utf-8")

@@ -123,6 +123,9 @@ class NodeUpgrader:
                 await self._start(order, report, list_schedulers())
                 report = await self._poll()
             if report != self._report:
+                was_running = self._report is not None and self._report.is_running
+                if self._is_host_daemon and was_running and not report.is_running:
+                    await self._complete_units()  # the job may have been an earlier release's
                 self._report = report
                 self._changed.notify()
             if report.is_running:

@@ -134,15 +134,6 @@ class HostPaths:
             if self._legacy_volumes:
                 await _call(host_mounts.isolate_engine_mounts, self._legacy_volumes)
 
-    async def restore_seals(self) -> None:
-        """Seal the paths again that were sealed before a reboot; it needs no engine."""
-        with log_failure(self._log, "retired paths not sealed", DrayError):
-            for record in await self.list_records():
-                with log_failure(self._log, "retired path not sealed", DrayError):
-                    note = host_files.locate_seal_note(record)
-                    if record.is_retired and await _call(os.path.lexists, note):
-                        await _call(host_files.seal, record)
-
     @contextlib.asynccontextmanager
     async def replacing(self, name: str) -> AsyncIterator[None]:
         """Unmount a volume from its path while its data is replaced, then mount the new data.

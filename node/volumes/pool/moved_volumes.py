@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
@@ -25,15 +26,16 @@ from dray.node.runtime.docker.core.moved_volumes import (
 )
 from dray.node.volumes.pool import seals
 from dray.node.volumes.pool.blocking import call, run_to_end
+from dray.node.volumes.pool.boot_seals import record_engine_volumes
 from dray.views import HostPathReport
 
 
 class MovedVolumes:
     """The markers on one engine."""
 
-    def __init__(self, client: EngineClient, log: Logger) -> None:
+    def __init__(self, client: EngineClient, data_directory: Path, log: Logger) -> None:
         """Know of no marker until `renew_all`."""
-        self._client, self._log = client, log
+        self._client, self._data_directory, self._log = client, data_directory, log
         self._owners: dict[str, tuple[str, str]] = {}  # project and key, by name
         self._lock = asyncio.Lock()
 
@@ -89,7 +91,9 @@ class MovedVolumes:
         volume = await self._client.call("POST", "/volumes/create", body=body, blames_request=True)
         if is_marker(volume):
             self._owners[name] = (project, key)
-            await call(seals.seal, await call(os.path.realpath, volume["Mountpoint"]))
+            path = await call(os.path.realpath, volume["Mountpoint"])
+            await call(seals.seal, path)
+            await call(record_engine_volumes, self._data_directory, path)
 
     async def _remove(self, name: str) -> None:
         if await self._find(name) is not None:

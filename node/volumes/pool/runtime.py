@@ -70,7 +70,7 @@ class PoolRuntime(DockerRuntime):
         self.host_paths = HostPaths(
             self, root, pool.log, lambda: list_changes(pool), pool.measure_returnable
         )
-        self.moved_volumes = MovedVolumes(self._client, pool.log)
+        self.moved_volumes = MovedVolumes(self._client, root.parent, pool.log)
         self._engine_volumes = EngineVolumes(pool, self)
         self._engine_paths = EnginePaths(pool, self._mount_briefly)
         self._has_connected = asyncio.Event()

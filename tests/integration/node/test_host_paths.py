@@ -5,9 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import json
 import os
+import re
+import shlex
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -16,9 +20,14 @@ from dray.clock import SystemClock
 from dray.cluster.directories import RETIRED_NOTE
 from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
+from dray.host.core.units import render_seals_unit
 from dray.model import LocalDirectory, VolumeSpec
 from dray.node.runtime.core.volumes import build_in_place_request
+from dray.node.runtime.docker.core.moved_volumes import build_marker_request
 from dray.node.runtime.interface import VolumeRequest
+from dray.node.settings import NodeSettings
+from dray.node.system.files import lock_directory
+from dray.node.volumes.pool.boot_seals import record_engine_volumes, restore_seals
 from dray.node.volumes.pool.host_files import UNMOUNTED_NOTE
 from dray.node.volumes.pool.host_paths import HostPaths
 from tests.support.fakes.engine import FakeEngine
@@ -51,13 +60,13 @@ class Server:
         self.volume = VolumeSpec("./data", NAME, local=LocalDirectory())
         run(self.runtime.ensure_volume(VolumeRequest(NAME)))
         self.engine.volume_directories[NAME] = str(self.path)
-        self.paths = HostPaths(self.runtime, root / "records", get_logger("test"))
+        self.paths = HostPaths(self.runtime, root / "directories", get_logger("test"))
 
     def restart(self) -> None:
         """Start another daemon."""
-        self.paths = HostPaths(self.runtime, self.root / "records", get_logger("test"))
+        self.paths = HostPaths(self.runtime, self.root / "directories", get_logger("test"))
         run(self.paths.protect_disks())
-        run(self.paths.restore_seals())
+        restore_seals(self.root, get_logger("test"))
         run(self.paths.sync_all())
 
     def copy(self, text: str = "new") -> None:
@@ -87,7 +96,7 @@ class Server:
     def write_legacy_marker(self, suffix: str) -> Path:
         """Store what earlier releases did."""
         name = hashlib.sha256(f"{NAME} {self.path}".encode()).hexdigest()
-        marker = self.root / f"records/shop/adopted/{name}{suffix}"
+        marker = self.root / f"directories/shop/adopted/{name}{suffix}"
         marker.parent.mkdir(parents=True)
         marker.write_text(NAME)
         return marker
@@ -158,7 +167,7 @@ def test_no_job_copies_a_retired_path_or_its_parent_successfully(server, ending)
     server.convert()
     run(server.paths.retire(NAME))
     subprocess.run(["umount", server.path], check=True)
-    run(HostPaths(None, server.root / "records", get_logger("test")).restore_seals())
+    restore_seals(server.root, get_logger("test"))
     for directory in (server.path, server.path.parent):
         job = subprocess.run(["tar", "-cC", directory, "."], capture_output=True, check=False)
         assert (job.returncode, b"Permission denied" in job.stderr) == (2, True)
@@ -369,3 +378,43 @@ def test_the_data_of_another_volume_is_not_set_aside(server, inner):
     assert "blog/./db" in server.find_problem()
     run(server.remove())
     assert (read(path)["rows"], server.read_old()) == ("current", [])
+
+
+def test_a_boot_seals_nothing_whose_data_has_returned_or_may_be_returning(server):
+    """Neither a note that is left over nor a run beside the daemon covers the data."""
+    server.convert()
+    run(server.paths.retire(NAME))
+    subprocess.run(["umount", server.path], check=True)
+    lock = lock_directory(server.root)
+    restore_seals(server.root, get_logger("test"))
+    os.close(lock)
+    assert os.listdir(server.path) == [RETIRED_NOTE]
+    run(server.paths.resume(NAME))
+    server.path.with_name(f"data.{RETIRED_NOTE}").touch()
+    restore_seals(server.root, get_logger("test"))
+    assert read(server.path) == {"file": "new"}
+
+
+def test_the_boot_unit_seals_paths_and_markers_without_a_daemon(server):
+    """A volume with files, or without the marker's options, is data."""
+    server.convert()
+    run(server.paths.retire(NAME))
+    subprocess.run(["umount", server.path], check=True)
+    volumes = server.root / "docker/volumes"
+    marker = dict(build_marker_request("moved", "shop", "db").driver_opts)["device"]
+    for name, device in {"moved": marker, "filled": marker, "other": "/srv"}.items():
+        (volumes / name / "_data").mkdir(parents=True)
+        (volumes / name / "opts.json").write_text(json.dumps({"MountDevice": device}))
+    (volumes / "filled/_data/rows").touch()
+    (volumes / "broken/opts.json").mkdir(parents=True)
+    record_engine_volumes(server.root, f"{volumes}/moved/_data")
+    command = re.findall("ExecStart=-(.*)", render_seals_unit(sys.executable))[0]
+    (settings := server.root / "node.toml").write_text(
+        f'data_dir = "{server.root}"\nname = "a"\nadvertise = "127.0.0.1"\n'
+        'scheduler = ["127.0.0.1:7400"]\ninsecure = true\n'
+    )
+    assert NodeSettings.load([], {}, default_file=settings).data_dir == server.root
+    environment = {**os.environ, "DRAY_NODE_CONFIG": str(settings)}
+    subprocess.run(shlex.split(command), env=environment, check=True)
+    paths = (server.path, *(volumes / name / "_data" for name in ("moved", "filled", "other")))
+    assert [os.access(path, os.R_OK) for path in paths] == [False, False, True, True]

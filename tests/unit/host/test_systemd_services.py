@@ -11,7 +11,13 @@ import pytest
 
 from dray.errors import FailedPrecondition
 from dray.host import packaged
-from dray.host.core.units import SLICE_DROP_IN, VPN_DROP_IN, render_slice_drop_in
+from dray.host.core.units import (
+    SEALS_LINK,
+    SEALS_UNIT,
+    SLICE_DROP_IN,
+    VPN_DROP_IN,
+    render_slice_drop_in,
+)
 from dray.host.layout import HostLayout
 from dray.host.leaving import existing_dray_paths
 from dray.host.packaged import start_missing_docker_api
@@ -219,3 +225,24 @@ async def test_the_daemons_stop_before_the_vpn_with_the_nodes_address(tmp_path, 
     assert {"wg-quick@lo.service", "tailscaled.service"} <= set(after)
     await services.stop("node")
     assert not await asyncio.to_thread(file.exists)
+
+
+def test_the_unit_for_seals_comes_and_goes_with_the_node(tmp_path: Path) -> None:
+    """An upgrade adds it, unless it is masked. The drop-in for VPNs must not apply to it."""
+    layout, units = HostLayout(tmp_path), tmp_path / "etc/systemd/system"
+    services = SystemdServiceManager(layout, Calls().call)
+    unit, link = units / SEALS_UNIT, units / SEALS_LINK
+    asyncio.run(services.start("node"))
+    text = link.read_text()
+    assert "\nBefore=basic.target " in text
+    assert not SEALS_UNIT.startswith("dray-")
+    assert {unit, link} <= set(existing_dray_paths(layout))
+    unit.unlink()
+    asyncio.run(services.update_definitions())
+    assert link.read_text() == text
+    unit.unlink()
+    unit.symlink_to("/dev/null")
+    asyncio.run(services.update_definitions())
+    assert not link.read_text()
+    asyncio.run(services.stop("node"))
+    assert not {unit, link} & set(existing_dray_paths(layout))

@@ -62,17 +62,18 @@ def test_only_a_restart_of_the_daemon_after_its_switch_is_reported(job):
 @pytest.mark.parametrize(
     "outcome", [Mock(status=0, text=""), Mock(status=1, text="no"), TimeoutError()]
 )
-def test_incomplete_units_are_completed_at_a_start_that_is_no_trial(job, monkeypatch, outcome):
+def test_incomplete_units_are_completed_at_a_start_or_after_its_trial(job, monkeypatch, outcome):
     """The daemon goes on whatever the outcome."""
-    monkeypatch.setattr(feature, "run_process", run := AsyncMock(side_effect=[outcome]))
+    monkeypatch.setattr(feature, "run_process", run := AsyncMock(side_effect=[outcome] * 2))
     read_report_at_rest(job)
     (job.root / "run/systemd/system").mkdir(parents=True)
     (job.root / "etc/systemd/system").mkdir(parents=True)
     (job.root / "etc/systemd/system/dray-node.service").touch()
     job.start(SWITCH)
     read_report_at_rest(job)
-    run.assert_not_called()
+    assert run.call_count == 1  # not during the trial too
     read_report_at_rest(job)
+    assert run.call_count == 2
     assert run.call_args.args[0][-2:] == ("dray.cli.machine.packaged", "complete")
 
 

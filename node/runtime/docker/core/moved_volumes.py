@@ -15,11 +15,12 @@ from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT
 from dray.node.runtime.interface import VolumeRequest
 
 LABEL_MOVED: Final = "dray.moved"
+MOVED_TEXT: Final = "this volume has moved to another node"
 _LABEL_COMPOSE_VOLUME: Final = "com.docker.compose.volume"
 _OPTIONS: Final = {
     "type": "none",
     "o": "bind",
-    "device": "/dev/null/this volume has moved to another node, see 'dray volume ls'",
+    "device": f"/dev/null/{MOVED_TEXT}, see 'dray volume ls'",
 }
 
 
