@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dray.compose.mount_owners import list_mount_owners
 from dray.errors import NotFound
+lazy from dray.compose.mount_owners import list_mount_owners
 
 
 def select_services(config: Mapping[str, Any], names: Sequence[str]) -> dict[str, Any]:
