@@ -136,14 +136,16 @@ class DockerNetworkClient:
             DrayError: The engine refused or failed.
         """
         listed = await self._client.call("GET", "/networks")
-        paths = [f"/networks/{entry['Id']}" for entry in listed if entry["Driver"] == GUEST_DRIVER]
-        if not paths:
+        network_ids = [entry["Id"] for entry in listed if entry["Driver"] == GUEST_DRIVER]
+        if not network_ids:
             return
         async with serve_driver(_agree):
-            for path in paths:
+            for network_id in network_ids:
                 try:
-                    await self._disconnect_all(path)
-                    await self._client.call("DELETE", path, blames_request=True)
+                    await self._disconnect_all(network_id)
+                    await self._client.call(
+                        "DELETE", f"/networks/{network_id}", blames_request=True
+                    )
                 except EngineApiError as error:
                     if error.status != 404:
                         raise FailedPrecondition(
@@ -151,13 +153,14 @@ class DockerNetworkClient:
                             hint="stop or disconnect the containers on that network",
                         ) from error
 
-    async def _disconnect_all(self, path: str) -> None:
-        for endpoint in ((await self._client.call("GET", path)).get("Containers") or {}).values():
+    async def _disconnect_all(self, network_id: str) -> None:
+        network = await self._client.call("GET", f"/networks/{network_id}")
+        for endpoint in (network.get("Containers") or {}).values():
             # By name, the engine also finds the endpoint of a container that is gone.
             body: JsonObject = {"Container": endpoint.get("Name"), "Force": True}
             with contextlib.suppress(EngineApiError):  # the removal reports one that has stayed
                 await self._client.call(
-                    "POST", f"{path}/disconnect", body=body, blames_request=True
+                    "POST", f"/networks/{network_id}/disconnect", body=body, blames_request=True
                 )
 
     async def list_veth_indexes(self) -> frozenset[int]:
