@@ -264,4 +264,5 @@ async def check_calls(authority, role):
         if role is Role.TENANT:  # it must name a project; the other image calls fail as empty first
             expected.add("InspectImages")
         expected.add("GetWebSession")  # a certificate is no session of the dashboard
+        expected.add("IssueNodeLogin")  # only a node gets one
         assert found == expected

@@ -33,7 +33,7 @@ PLACES = {
     "that path, as a volume": LocalPlace.VOLUME,
     "a part of that volume": LocalPlace.VOLUME,
     "a copy": LocalPlace.COPY,
-    "that directory, with mirrors": LocalPlace.SERVER,
+    "that path, with mirrors": LocalPlace.SERVER,
     "that path on the service's node": LocalPlace.NODE_PATH,
 }
 
