@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.problem_kinds import ProblemKind
+from dray.cluster.relay_messages import OpenRelay
 from dray.daemon.failures import log_failure
 from dray.errors import DrayError, ErrorCode
 from dray.model import EventKind, EventLevel
@@ -25,8 +26,10 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.projects.log_tails import add_log_tails
 from dray.scheduler.features.takeovers.core import progress, writes
+from dray.scheduler.features.takeovers.core.image_names import list_leftover_names
 from dray.scheduler.features.takeovers.logins import find_project_login, update_login
 from dray.scheduler.features.takeovers.node_calls import send_command
+from dray.scheduler.nodes.images import ask_node
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import takeover_key
@@ -39,6 +42,10 @@ from dray.views import (
     ComposeCommand,
     EndTakeoverResponse,
     Problem,
+    StorageAnswer,
+    StorageQuery,
+    StorageRemoval,
+    StorageRemoved,
     Takeover,
     TakeoverPhase,
 )
@@ -51,6 +58,7 @@ FAILING_TIMEOUT_S: Final = 30.0  # a service may crash until its database accept
 RESUME_ATTEMPTS_MAX: Final = 3
 RETENTION_S: Final = 30 * 86_400.0  # of a takeover whose project is gone
 _TEXT_CHARS_MAX: Final = 500
+_STORAGE_TIMEOUT_S: Final = 10.0
 
 
 class TakeoverLoop:
@@ -257,10 +265,25 @@ class TakeoverLoop:
                 if not _is_refusal(error):
                     raise
                 problem = error.message[:_TEXT_CHARS_MAX]
+        if not problem:
+            with log_failure(self._environment.log, "image names not removed", DrayError):
+                await self._remove_image_names(takeover)
         returned = replace(takeover, phase=TakeoverPhase.RETURNED, problem=problem)
         reasons = filter(None, (takeover.failure, problem and f"but {problem}"))
         text = "; ".join((f"returned to `docker compose` on {takeover.node}", *reasons))
         await self._store(takeover, returned, text)
+
+    async def _remove_image_names(self, takeover: Takeover) -> None:
+        """Remove dray's second names, or a prune under Compose would take the users' tags."""
+        relays, node_id = self._environment.relays, takeover.node_id
+        request = OpenRelay(storage=StorageQuery())
+        parts = await ask_node(relays, node_id, request, StorageAnswer, _STORAGE_TIMEOUT_S)
+        images = (image for part in parts for image in part.images)
+        if names := list_leftover_names(
+            self._environment.mirror.snapshot, takeover.project, images
+        ):
+            request = OpenRelay(remove_storage=StorageRemoval(names))
+            await ask_node(relays, node_id, request, StorageRemoved, _STORAGE_TIMEOUT_S)
 
     async def _abandon(self, takeover: Takeover) -> None:
         """End a takeover whose node has left the cluster."""

@@ -26,6 +26,7 @@ from dray.views import (
     DataInventory,
     DataWriter,
     DirectoryReport,
+    StorageAnswer,
     TakeoverPhase,
 )
 from tests.contract.client.rig import DEADLINE_S, FakeRelay, running
@@ -56,6 +57,7 @@ class Rig:
     def __init__(self, made, client):
         self.made, self.client, self.term = made, client, AsyncExitStack()
         self.actions, self.errors = [], {}
+        self.storage, self.removed_images = StorageAnswer(), []
         data = Mount(MountKind.VOLUME, "shop_data", TARGET)
         self.containers = (
             a_container("db", "postgres", data, listening_ports=(5432,)),
@@ -73,6 +75,13 @@ class Rig:
         """Play the node's part."""
         if request.directory is not None:
             yield FakeRelay([DirectoryReport()], request)
+            return
+        if request.storage is not None:
+            yield FakeRelay([self.storage], request)
+            return
+        if request.remove_storage is not None:
+            self.removed_images += request.remove_storage.images
+            yield FakeRelay([], request)
             return
         if (command := request.compose) is None:
             async with self._open(node, request) as relay:

@@ -13,6 +13,7 @@ from dray.api.v1.cluster_pb2 import EndTakeoverRequest
 from dray.client import Write
 from dray.cluster.directories import make_directory_volume_name
 from dray.errors import AlreadyExists, FailedPrecondition, Unavailable
+from dray.images import imported_reference
 from dray.model import (
     AttemptState,
     Health,
@@ -44,6 +45,8 @@ from dray.views import (
     ComposeAction,
     ComposeProcess,
     DirectoryClaim,
+    StorageAnswer,
+    StoredImage,
     TakeoverPhase,
 )
 from tests.contract.client.commands import run_command
@@ -141,6 +144,23 @@ async def test_a_takeover_whose_compose_stop_fails_resumes_the_compose_container
         await rig.begin_term()
         assert "shop-db-2" in (await rig.wait(TakeoverPhase.RETURNED)).failure
         assert rig.actions[-2:] == [ComposeAction.STOP, ComposeAction.RESUME]
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_undo_removes_the_second_names_of_tagged_images(is_shared):
+    """A prune would keep them in place of the tags. Another project's name and an only one stay."""
+    db, web, old = (imported_reference(name, "a" * 64) for name in ("postgres", "web", "old"))
+    async with two_nodes() as rig:
+        await rig.take_over()
+        if is_shared:
+            other = await asyncio.to_thread(load_project, f"services: {{db: {{image: '{db}'}}}}")
+            await rig.client.apply_project(replace(other, name="other"))
+        tags = [("postgres:latest", db), ("web:latest", web), (old,)]
+        rig.storage = StorageAnswer(tuple(StoredImage(names[0], names) for names in tags))
+        await rig.client.end_takeover("shop", is_undo=True)
+        await rig.made.assign({2: []})
+        await rig.wait(TakeoverPhase.RETURNED)
+        assert rig.removed_images == ([web] if is_shared else [db, web])
 
 
 async def test_replicating_a_volume_removes_the_compose_containers_and_prevents_undo():
