@@ -17,6 +17,8 @@ HELD_CHAINS_MAX: Final = 512  # chain ids in one request for a copy
 DISK_FULL_KEY: Final = "disk_full"  # in the context of an error: a limit has the same code
 SPACE_FREED_KEY: Final = "space_freed"  # beside it: the leader has made room, so try again
 HELD_LAYERS_KEY: Final = "held_layers"  # in the context of the error for an empty archive
+# In the reason of a task that lacks a built image; a wait recognizes it, also from older nodes.
+MISSING_BUILD_TEXT: Final = "was not found on a ready node"
 PROJECT_IMAGE_HOST: Final = "dray.invalid"  # in the names of tenants' images on nodes
 _LEGACY_HUB_HOST: Final = "index.docker.io"
 _DIGEST_PATTERN: Final = re.compile(r"sha256:[0-9a-f]{64}")

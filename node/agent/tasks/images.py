@@ -16,6 +16,7 @@ from dray.errors import DrayError, InvalidRequest, NotFound, ResourceExhausted
 from dray.image_archive import compute_chain_ids
 from dray.images import (
     HELD_CHAINS_MAX,
+    MISSING_BUILD_TEXT,
     abbreviate_digests,
     has_same_content,
     is_imported,
@@ -330,9 +331,9 @@ def _describe_missing_build(image: ImageOptions, refused: Refused) -> Refused:
     origin, remedy = "was built by `dray up`", "deploy that build with `dray up` again"
     if is_imported(image.reference):
         origin = "was imported from Compose or built on a node"
-        remedy = "remove the lost nodes and run `dray up`, which then uses the file's image"
-    text = f"{image.reference} {origin}, and was not found on a ready node"
-    return replace(refused, message=f"{text}: start a node that has it, or {remedy}")
+        remedy = f"build or pull {strip_content_tag(image.reference)} and run `dray up`"
+    text = f"{image.reference} {origin}, and {MISSING_BUILD_TEXT}"
+    return replace(refused, message=f"{text}: {remedy}; first start or remove any lost node")
 
 
 def _add_image_name_to_refusal(image: ImageOptions, refused: Refused) -> Refused:

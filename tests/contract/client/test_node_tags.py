@@ -231,3 +231,20 @@ async def test_a_pull_fails_if_its_own_node_cannot_get_the_image(world):
     world.fetch_scripts[2] = lambda image: [NotFound("gone", context={"image": image.reference})]
     assert await world.run("pull") == 1
     assert await world.up() == ["one"]
+
+
+@in_world
+async def test_up_fails_if_a_prune_has_taken_the_only_copy_of_an_image(world):
+    """Its task could never start. The image that then gets the tag is deployed."""
+    world.work_on(1)
+    world.build(world.nodes[1], "web:latest", "pruned")
+    await world.write(web={"image": "web:latest"})
+    assert await world.up() == ["pruned"]
+    for engine in world.nodes.values():
+        engine.images.clear()
+    error = await world.refuse()
+    assert "no node has web:latest any more" in error
+    assert "build or load it" in error
+    assert "gets the image" not in error
+    world.build(world.nodes[1], "web:latest", "rebuilt")
+    assert await world.up() == ["rebuilt"]

@@ -297,6 +297,7 @@ class _NameChoice:
         self._unidentified: set[str] = set()  # services that are deployed with the plain tag
         self._adopting: set[str] = set()  # those of them that have their image already
         self._renamed: set[str] = set()  # services whose stored name for the image does not hold
+        self._lost: set[str] = set()  # deployed services whose image no node has any more
         self._is_build_pending = False
         self._holders: dict[str, dict[str, ImageInfo]] = {}  # by content that gets a name
 
@@ -312,6 +313,8 @@ class _NameChoice:
                 self._fill_gaps()
         for service in self._services:
             image = self._images.get(service.name)
+            if image is None and service.name in self._lost:
+                self._refuse_lost_image(service)
             deployed = self._restrict(self._deploy(service, image), image) if image else service
             self._shared.choice.services[service.name] = deployed
             self._keep_content(deployed, deployed.image_content)
@@ -366,6 +369,16 @@ class _NameChoice:
             self._table.define(replace(image, chosen_unix_s=self._now_unix_s))
         self._images |= dict.fromkeys(lacking, image) if image else {}
 
+    def _refuse_lost_image(self, service: ServiceSpec) -> None:
+        """Refuse a service that would keep its revision, and wait for an image that is gone."""
+        if service.is_stopped or self._is_build_pending or self._find_tags():
+            return
+        reason = f"no node has {self._reference} any more"
+        if self._may_pull:
+            problem = self._findings.describe_registry_error(self._reference)
+            reason += f", and it cannot be pulled: {problem}"
+        raise _refuse(service, reason, "build or load it on a node, or correct `image:`")
+
     # --- what the project has ---
 
     def _find_current(self, service: ServiceSpec) -> TagPin | None:
@@ -391,6 +404,7 @@ class _NameChoice:
                 f"no node has {name} any more, so {service.name} gets the image that the file names"
             )
             self._shared.note(NoticeKind.STALE_IMAGE, name, text)
+            self._lost.add(service.name)
         self._renamed.update([service.name] if is_lost else ())
         return None if is_lost else image
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
@@ -76,6 +77,7 @@ class RolloutTracker:
         self._restarts: dict[str, RestartHistory] = {}
         self._outcomes = dict.fromkeys(wanted, WaitOutcome.PENDING)
         self._now_s = 0.0
+        self._began_unix_s = math.inf
 
     def observe(
         self,
@@ -86,6 +88,7 @@ class RolloutTracker:
     ) -> list[str]:
         """Judge the services as they are at a monotonic time; return the lines for a log."""
         lines: list[str] = []
+        self._began_unix_s = min(self._began_unix_s, now_unix_s)
         for name, revision in self._wanted.items():
             service = services.get(name)
             if service is None or service == self.services.get(name):
@@ -199,6 +202,7 @@ class RolloutTracker:
         if is_start_enough and starts.has_started(service, tasks):
             return WaitOutcome.CONVERGED
         has_missed = starts.has_missed(tasks, asked, is_updating=is_updating)
+        has_missed |= not is_updating and starts.lacks_build(tasks, self._began_unix_s)
         return WaitOutcome.NOT_READY if has_missed and not _is_finished(service) else None
 
     def _is_scaled_after_rollback(self, service: Service) -> bool:

@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from dray.images import MISSING_BUILD_TEXT
 from dray.model import AttemptState, DependencyCondition, Health
 from dray.views import Service, SlotState, Task
 
@@ -35,6 +36,18 @@ def has_missed(
         return SlotState.FAILED in states
     needs_health = DependencyCondition.HEALTHY in conditions
     return needs_health and SlotState.UNHEALTHY in states and not is_updating
+
+
+def lacks_build(tasks: Iterable[Task], since_unix_s: float) -> bool:
+    """Return whether a task has found its built image on no node since a moment.
+
+    An earlier failure does not count, because the user may have brought the image back.
+    """
+    return any(
+        task.state is SlotState.FAILED and MISSING_BUILD_TEXT in task.reason
+        for task in tasks
+        if task.observed is not None and task.observed.since_unix_s >= since_unix_s
+    )
 
 
 def has_started(service: Service, tasks: Sequence[Task]) -> bool:

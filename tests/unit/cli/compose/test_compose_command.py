@@ -15,7 +15,7 @@ from dray.cli.views.compose.formats import format_duration, format_rows, format_
 from dray.compose import Build
 from dray.deploy.images.build_command import make_build_command, override_build
 from dray.errors import UsageError
-from dray.images import imported_reference, sent_reference, strip_content_tag
+from dray.images import MISSING_BUILD_TEXT, imported_reference, sent_reference, strip_content_tag
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -151,6 +151,25 @@ def test_a_dependency_that_fails_ends_the_wait_at_once(condition, state, outcome
     spec = replace(web.record.spec, depends_on=(Dependency("db", condition),))
     services = [replace(web, record=a_record(spec)), a_service_view("db", state=state)]
     assert wait(services, [a_task_view("db", state)]) is outcome
+
+
+@pytest.mark.parametrize(
+    ("goal", "began_s", "reason", "outcome"),
+    [
+        (WaitGoal.STARTED, 99.0, MISSING_BUILD_TEXT, WaitOutcome.NOT_READY),
+        (WaitGoal.HEALTHY, 99.0, MISSING_BUILD_TEXT, WaitOutcome.NOT_READY),
+        (WaitGoal.STARTED, 101.0, MISSING_BUILD_TEXT, WaitOutcome.PENDING),
+        (WaitGoal.STARTED, 99.0, "connection refused", WaitOutcome.PENDING),
+    ],
+)
+def test_a_build_that_no_node_has_ends_the_wait(goal, began_s, reason, outcome):
+    """A failure from before the command does not: the user may have brought the image back."""
+    web = a_service_view(state=SlotState.PENDING)
+    progress = FedTracker({"web": web.record.revision}, goal=goal)
+    progress.apply_changes([ObjectChange(service=web)], began_s)
+    task = a_task_view(state=SlotState.FAILED, attempt=AttemptState.REJECTED, reason=reason)
+    progress.apply_changes([ObjectChange(task=task)], 102.0)
+    assert progress.outcome() is outcome
 
 
 def test_each_replica_is_one_container():
