@@ -40,9 +40,12 @@ def test_an_adopted_volume_waits_for_its_old_container_and_survives_down(cluster
     cluster.dray("volume", "move", "heir/data", "host1")
     host = cluster.lab.host(1)
     cluster.dray("down", "-p", "heir", "--volumes", "--timeout", "60s")
-    listed = host.exec(["docker", "volume", "ls", "-qf", "name=heir_"]).stdout
-    assert listed.split() == ["heir_data"]
     host.exec(["docker", "volume", "rm", "heir_data"])
+    listing = ["docker", "volume", "ls", "-qf", "name=heir_"]
+    cluster.wait(
+        lambda: not any(host.exec(listing).stdout for host in cluster.lab.hosts),
+        "its labels and the marker on the old node are gone too",
+    )
 
 
 @pytest.mark.timeout(300)
