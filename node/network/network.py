@@ -377,8 +377,7 @@ class OverlayNetwork:
 
     async def _run_periodic_check(self, config: NetworkConfig) -> None:
         """Check everything once; a failure is a fault, and the next check tries again."""
-        with contextlib.suppress(DrayError):  # reported as a fault of the node
-            await self._ensure_wanted_config()
+        await self.repair()
         await self._table_worker.run(self._ipv6.request_check)
         with contextlib.suppress(DrayError):  # reported as a fault of the node
             await self._table_writer.write(LoadBalancerTable.retry_port_claims)
@@ -465,6 +464,11 @@ class OverlayNetwork:
         return await self._task_addresses.attach(
             task, template, parts, ports, range6 if has_ipv6 else ""
         )
+
+    async def repair(self) -> None:
+        """Check the host's network now; a failure is reported as a fault of the node."""
+        with contextlib.suppress(DrayError):
+            await self._ensure_wanted_config()
 
     async def ensure_bridge(self) -> int:
         """Return the containers' MTU, once the bridge works: a prune may just have removed it.

@@ -125,6 +125,10 @@ class Guests:
         """Set the networks that the cluster offers; `apply_offered` moves the present guests."""
         self._offered = networks
 
+    async def repair_network(self) -> None:
+        """Have the host's network checked now."""
+        await self._network.repair()
+
     async def apply_offered(self) -> None:
         """Keep the guests of the networks that are not offered among themselves, until they are.
 

@@ -104,6 +104,8 @@ class GuestNetworks:
                 await self._reconnect_stopped(created)
             if not self._needs_sync.is_set():
                 self._is_synced.set()
+            if created:  # each time, the engine moves its firewall rules above the node's
+                await self._guests.repair_network()
             if not self._has_restarted:
                 await self._restart_failed()
                 self._has_restarted = True
