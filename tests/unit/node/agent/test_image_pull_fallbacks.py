@@ -139,7 +139,7 @@ async def test_a_failed_layer_copy_falls_back_to_the_whole_image(tmp_path: Path)
 
 
 @pytest.mark.parametrize(
-    ("error", "reason"), [(NotFound("no source"), "`dray up` again"), (Unavailable("lost"), "lost")]
+    ("error", "reason"), [(NotFound("no source"), "any lost node"), (Unavailable("lost"), "lost")]
 )
 async def test_a_failed_copy_of_a_built_image_is_retryable_only_if_unavailable(
     tmp_path, error, reason
