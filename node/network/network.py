@@ -467,7 +467,7 @@ class OverlayNetwork:
 
     async def repair(self) -> None:
         """Check the host's network now; a failure is reported as a fault of the node."""
-        with contextlib.suppress(DrayError):
+        with contextlib.suppress(DrayError):  # the periodic check retries and reports it
             await self._ensure_wanted_config()
 
     async def ensure_bridge(self) -> int:
