@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from dray.errors import DrayError, ErrorCode
+from dray.utils import strict_path
 
 STANDARD_INPUT: Final = "/dev/stdin"
 
@@ -64,8 +65,12 @@ class DiskFiles:
             ) from error
 
     def exists(self, path: str) -> bool:
-        """Return whether there is a file or directory of that name; False when that is hidden."""
-        return os.path.exists(path)
+        """Return whether there is a file or directory of that name.
+
+        Raises:
+            DrayError: That is hidden. A project must not be deployed without an unreadable `.env`.
+        """
+        return strict_path.exists(path)
 
 
 def _read_stream(path: str, size_bytes: int) -> bytes:

@@ -7,12 +7,13 @@ import asyncio
 from dray.host.layout import HostLayout
 from dray.host.releases import activate_release, link_command
 from dray.host.supervision.services import detect_service_manager
+from dray.utils import strict_path
 
 
 def is_node(layout: HostLayout) -> bool:
     """Return whether this host has the settings of a daemon. Blocks."""
     files = (layout.node_settings_file, layout.scheduler_settings_file, layout.etcd_settings_file)
-    return any(file.exists() for file in files)
+    return any(strict_path.exists(file) for file in files)
 
 
 async def switch_release(layout: HostLayout, version: str) -> None:

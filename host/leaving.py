@@ -22,6 +22,7 @@ from dray.host.core.units import SEALS_LINK, SEALS_UNIT, VPN_DROP_IN
 from dray.host.layout import HostLayout
 from dray.host.supervision.services import has_custom_docker_api_unit
 from dray.machine.compose_plugin import ComposePlugin
+from dray.utils import strict_path
 from dray.views.text import join_truncated, pluralize
 
 POLL_INTERVAL_S: Final = 1.0
@@ -283,7 +284,7 @@ async def _describe_remains(registry: NodeRegistration) -> str:
 
 def is_removal_approved(layout: HostLayout) -> bool:
     """Return whether `dray node rm USER@HOST` has marked this host, after the cluster's checks."""
-    return (layout.settings_directory / "leaving").exists()
+    return strict_path.exists(layout.settings_directory / "leaving")
 
 
 def existing_dray_paths(layout: HostLayout) -> list[Path]:
@@ -299,15 +300,13 @@ def existing_dray_paths(layout: HostLayout) -> list[Path]:
     ]
     paths += [units / f"dray-{name}.{kind}" for name in names for kind in kinds]
     paths += [(units / VPN_DROP_IN).parent, units / SEALS_LINK, units / SEALS_UNIT]
-    return [
-        path for path in (*paths, layout.settings_directory) if path.exists() or path.is_symlink()
-    ]
+    return list(filter(strict_path.lexists, (*paths, layout.settings_directory)))
 
 
 def unused_path_for_kept_data(layout: HostLayout) -> Path:
     """Return an unused path for data that is kept, where no later cluster will find it."""
     number, kept = 1, layout.data_directory.with_name("dray.kept")
-    while kept.exists():
+    while strict_path.exists(kept):
         number += 1
         kept = layout.data_directory.with_name(f"dray.kept-{number}")
     return kept
@@ -324,7 +323,7 @@ def remove_dray_files(layout: HostLayout, data: Path, kept: Path | None) -> None
         OSError: Something cannot be removed.
     """
     ComposePlugin(layout.root).remove()
-    if kept is not None and layout.data_directory.exists():
+    if kept is not None and strict_path.exists(layout.data_directory):
         layout.data_directory.rename(kept)
     if kept is None:
         _remove_tree(data)
@@ -333,7 +332,7 @@ def remove_dray_files(layout: HostLayout, data: Path, kept: Path | None) -> None
 
 
 def _remove_tree(path: Path) -> None:
-    if path.is_symlink() or not path.is_dir():
+    if path.is_symlink() or not strict_path.isdir(path):
         path.unlink(missing_ok=True)
         return
     for child in path.iterdir():

@@ -53,6 +53,7 @@ from dray.host.supervision.services import ForegroundServiceManager, ServiceMana
 from dray.model import NodeCondition
 from dray.node.agent.disk.data_directory import has_unadmitted_node_id, load_or_create_node_id
 from dray.tls import Tls
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 from dray.utils.polling import poll
 from dray.views import TokenKind
@@ -194,8 +195,10 @@ class SetupSteps:
     def _has_partial_setup(self) -> bool:
         """Return whether an earlier attempt or a restore has run, so etcd may be running."""
         layout = self.layout
-        is_member = layout.node_settings_file.exists() or layout.scheduler_settings_file.exists()
-        return self.layout.setup_marker_file.exists() or (has_etcd_data(layout) and not is_member)
+        if strict_path.exists(layout.setup_marker_file):
+            return True
+        settings_files = (layout.node_settings_file, layout.scheduler_settings_file)
+        return has_etcd_data(layout) and not any(map(strict_path.exists, settings_files))
 
     # --- steps ---
 
@@ -221,9 +224,9 @@ class SetupSteps:
         """Create the first manager's keys and etcd CA, or reuse those of an earlier attempt."""
         layout, now_unix_s = self.layout, self.clock.unix_s()
         layout.manager_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if not layout.secrets_key_file.exists():
+        if not strict_path.exists(layout.secrets_key_file):
             write_file(layout.secrets_key_file, secrets.token_bytes(SECRETS_KEY_BYTES))
-        if not layout.etcd_ca_key_file.exists():
+        if not strict_path.exists(layout.etcd_ca_key_file):
             write_etcd_ca(layout, CaBundle(CertificateAuthority.new(now_unix_s)))
         ca_bundle = read_etcd_ca(layout)
         issue_etcd_certificate(layout, ca_bundle, address, now_unix_s)
@@ -231,7 +234,7 @@ class SetupSteps:
 
     async def start_first_etcd_member(self, options: HostOptions, address: str) -> HostPort:
         """Start a cluster's first etcd member, wait until it listens, and return its address."""
-        if not await asyncio.to_thread(self.layout.etcd_data_directory.exists):
+        if not await asyncio.to_thread(strict_path.exists, self.layout.etcd_data_directory):
             await asyncio.to_thread(lambda: record_etcd_minor(self.layout, choose_etcd_minor()))
         await self.start_etcd(render_etcd_settings(self.layout, options.name, address))
         store = HostPort(address, STORE_PORT)
@@ -243,7 +246,7 @@ class SetupSteps:
         file = self.layout.etcd_settings_file
 
         def write() -> bool:
-            has_changed = file.exists() and file.read_text() != settings
+            has_changed = strict_path.exists(file) and file.read_text() != settings
             write_file(file, settings.encode(), 0o644)
             return has_changed
 
@@ -366,7 +369,7 @@ class SetupSteps:
         reported = ""
 
         def is_admitted() -> bool:
-            return config.exists() and not self.was_node_removed()
+            return strict_path.exists(config) and not self.was_node_removed()
 
         async def check_admission() -> bool:
             nonlocal reported
@@ -388,7 +391,7 @@ class SetupSteps:
 
         It does so when the leader refuses it, which needs a certificate that is still valid.
         """
-        if not await asyncio.to_thread(self.layout.node_settings_file.exists):
+        if not await asyncio.to_thread(strict_path.exists, self.layout.node_settings_file):
             return False
         self.report_progress("this node was removed: its old tasks stop, and it joins as a new one")
         await self.service_manager.start("node")
@@ -423,7 +426,7 @@ class SetupSteps:
         outdated = self.layout.settings_directory / f"{name}.outdated"
 
         def change() -> bool:
-            was_interrupted = outdated.exists()
+            was_interrupted = strict_path.exists(outdated)
             outdated.parent.mkdir(parents=True, exist_ok=True)
             outdated.touch()
             return write() or was_interrupted
@@ -494,7 +497,7 @@ class SetupSteps:
     def ensure_join_key(self) -> PrivateKey:
         """Return the key to join with. It is kept, since only its holder can retry the join."""
         file = self.layout.join_key_file
-        key = load_private_key(file.read_bytes()) if file.exists() else None
+        key = load_private_key(file.read_bytes()) if strict_path.exists(file) else None
         if key is None:
             key = generate_private_key()
             write_file(file, private_key_to_pem(key))

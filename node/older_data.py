@@ -34,6 +34,7 @@ from dray.model import SlotKey
 from dray.names import TaskId, is_id
 from dray.node.runtime.interface import LogChunk, LogStream
 from dray.node.system.files import read_file
+from dray.utils import strict_path
 
 # ---- missing keys --------------------------------------------------------------------------------
 
@@ -123,7 +124,8 @@ _MARKER_SUFFIXES: Final = (".in-place", ".left")
 
 def list_marked_in_place_volumes(root: Path) -> set[str]:
     """Return the in-place volumes that have a marker below the directory of all projects."""
-    return {path.read_text(errors="replace") for path in root.glob("*/adopted/*.in-place")}
+    markers = strict_path.glob(root, "*/adopted/*.in-place")
+    return {marker.read_text(errors="replace") for marker in markers}
 
 
 def read_marker_unix_s(record_file: Path) -> float:

@@ -15,7 +15,7 @@ from typing import Final
 from dray.compose import FileSystem, LoadRequest, Problem, SecretResolver
 from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, EnvFileError, parse_env_file
 from dray.compose.variables import PROCESS_VARIABLES, is_enabled
-from dray.errors import InvalidCompose, UsageError
+from dray.errors import DrayError, InvalidCompose, UsageError
 from dray.files import STANDARD_INPUT, DiskFiles
 from dray.model import string_map
 
@@ -80,6 +80,7 @@ def build_load_request(
     warnings: list[Problem] = []
     if not paths:
         base = directory or working_directory
+        _check_searchable(base, files)
         read = (os.path.join(base, ".env"),) if env_files is None else env_files
         environment = _with_env_files(read, environment, files, resolver)
         paths = _parse_compose_file_variable(environment)
@@ -167,6 +168,18 @@ def _with_env_files(
 def _parse_compose_file_variable(environment: Mapping[str, str]) -> list[str]:
     separator = environment.get("COMPOSE_PATH_SEPARATOR") or ":"
     return [path for path in environment.get("COMPOSE_FILE", "").split(separator) if path]
+
+
+def _check_searchable(directory: str, files: FileSystem) -> None:
+    """Commands that need no file must work in another user's directory, as after `sudo -u`."""
+    try:
+        files.exists(f"{directory}/.")
+    except DrayError as error:
+        raise UsageError(
+            f"cannot search {directory} for a Compose file",
+            hint="check its permissions, or name a Compose file with -f",
+            context={"missing": "file"},
+        ) from error
 
 
 def _find_default_files_upwards(

@@ -5,6 +5,7 @@ It reads git's files itself: a server or a CI image may lack `git`, and an impor
 
 from __future__ import annotations
 
+import contextlib
 import posixpath
 import re
 from collections.abc import Sequence
@@ -26,7 +27,9 @@ _PATH_EXTRAS_PATTERN: Final = re.compile(r"^(?:v3|scm)/|(?<=/)_git/|/?\.git$")
 def find_checkout(directory: str, files: FileSystem) -> str:
     """Return the top of the git checkout that has a directory; empty: there is none."""
     ancestors = (PurePosixPath(directory), *PurePosixPath(directory).parents)
-    return next((str(path) for path in ancestors if files.exists(str(path / ".git"))), "")
+    with contextlib.suppress(DrayError):  # another user's directory: the checkout stays unknown
+        return next((str(path) for path in ancestors if files.exists(str(path / ".git"))), "")
+    return ""
 
 
 def read_remotes(root: str, files: FileSystem) -> tuple[str, ...]:

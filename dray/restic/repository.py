@@ -26,6 +26,7 @@ from dray.restic.location import LocationKind
 from dray.restic.output import Output, Progress
 from dray.restic.runner import Call, Runner
 from dray.restic.snapshots import SNAPSHOT_ID_PATTERN, BackupSummary, Snapshot
+from dray.utils import strict_path
 
 # Both are stored in repositories.
 _RUN_TAG_PREFIX: Final = "dray-run="
@@ -310,21 +311,21 @@ def _check_snapshot_ids(snapshot_ids: Sequence[str]) -> None:
 
 def _resolve_directory(directory: str) -> Path:
     path = Path(directory).resolve()
-    if not path.name or not path.is_dir():
+    if not path.name or not strict_path.isdir(path):
         raise NotFound(f"cannot back up {directory}: there is no such directory")
     return path
 
 
 def _list_foreign_entries(directory: Path) -> list[str]:
     """List a directory, except for the empty directories that an interrupted `init` leaves."""
-    if not directory.exists():
+    if not strict_path.exists(directory):
         return []
     return [
         path.name
         for path in directory.iterdir()
         if path.name not in _REPOSITORY_DIRECTORIES
-        or not path.is_dir()
-        or any(files for _, _, files in os.walk(path))
+        or not strict_path.isdir(path)
+        or _has_files(path)
     ]
 
 
@@ -337,3 +338,7 @@ def _write_fully(file: IO[bytes], data: bytes) -> None:
     rest = memoryview(data)
     while rest:
         rest = rest[file.write(rest) :]
+
+
+def _has_files(directory: Path) -> bool:
+    return any(not strict_path.isdir(path) or _has_files(path) for path in directory.iterdir())

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from dray.host.export.core import LeftVolume
 from dray.node.volumes.transfers import copy_directory, remove_directory
+from dray.utils import strict_path
 
 
 async def export_path(volume: LeftVolume, place: Path, kept: Collection[Path]) -> Path | None:
@@ -36,14 +37,14 @@ async def export_path(volume: LeftVolume, place: Path, kept: Collection[Path]) -
     finally:
         await remove_directory(str(staging))
     await asyncio.to_thread(os.sync)
-    return aside if await asyncio.to_thread(os.path.lexists, aside) else None
+    return aside if await asyncio.to_thread(strict_path.lexists, aside) else None
 
 
 def _find_aside_path(path: Path) -> Path:
     """Return an unused name beside a path; blocks."""
     endings = itertools.chain([""], (f"-{number}" for number in itertools.count(2)))
     candidates = (Path(f"{path}.before-export{ending}") for ending in endings)
-    return next(candidate for candidate in candidates if not os.path.lexists(candidate))
+    return next(candidate for candidate in candidates if not strict_path.lexists(candidate))
 
 
 def _swap(copy: Path | None, place: Path, aside: Path, kept: Collection[Path]) -> None:
@@ -51,14 +52,14 @@ def _swap(copy: Path | None, place: Path, aside: Path, kept: Collection[Path]) -
     if place in kept:
         return
     if not any(place in path.parents for path in kept):
-        if os.path.lexists(place):
+        if strict_path.lexists(place):
             place.rename(aside)
         if copy is not None:
             copy.rename(place)
         return
     aside.mkdir(mode=0o700)
     copied = {}
-    if copy is not None and copy.is_dir() and not copy.is_symlink():
+    if copy is not None and strict_path.isdir(copy) and not copy.is_symlink():
         copied = {entry.name: entry for entry in copy.iterdir()}
         os.chown(place, copy.stat().st_uid, copy.stat().st_gid)
         shutil.copymode(copy, place)

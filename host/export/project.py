@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,6 +29,7 @@ from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.capture.mounts import read_mounts
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.node.volumes.project_files import list_own_paths
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 
 _OVERRIDE_HEADER: Final = "# Written by `dray export compose`. Without it, services start empty.\n"
@@ -120,11 +120,12 @@ def _select_copies(
     copies, current = {}, []
     for path, volume in plan.paths.items():
         place = Path(path).resolve()
-        if not os.path.lexists(volume.data_path):
+        if not strict_path.lexists(volume.data_path):
             raise FailedPrecondition(f"{volume.data_path}, the data of {volume.source}, is missing")
-        is_filled = any(place.iterdir()) if place.is_dir() else place.exists() and volume.is_file
-        is_filled &= not _locate_retired_note(place, volume).exists()
-        is_in_place = place.exists() and place.samefile(volume.data_path)
+        exists = strict_path.exists(place)
+        is_filled = any(place.iterdir()) if strict_path.isdir(place) else exists and volume.is_file
+        is_filled &= not strict_path.exists(_locate_retired_note(place, volume))
+        is_in_place = exists and place.samefile(volume.data_path)
         if is_in_place or (is_filled and exported_paths.get(volume.name) == str(place)):
             report(f"{volume.source}: has its data already")
             current.append(place)
@@ -144,7 +145,7 @@ def _list_kept_paths(checkout: Checkout, place: Path, current: Iterable[Path]) -
     own = list_own_paths(Path(checkout.directory), checkout.compose_files, checkout.loaded.config)
     kept = {path.resolve() for path in own}
     kept |= {Path(mount.path) for mount in read_mounts()}
-    return kept | {path for path in (place / ".git", *current) if os.path.lexists(path)}
+    return kept | {path for path in (place / ".git", *current) if strict_path.lexists(path)}
 
 
 def _write_override(checkout: Checkout, override: Mapping[str, Any]) -> str:
@@ -152,10 +153,10 @@ def _write_override(checkout: Checkout, override: Mapping[str, Any]) -> str:
     first, *others = map(Path, checkout.compose_files)
     default = first.with_suffix(f".override{first.suffix}")
     path = Path(checkout.directory, _EXTRA_FILE_NAME)
-    if first.name in DEFAULT_FILE_NAMES and not others and not os.path.lexists(default):
+    if first.name in DEFAULT_FILE_NAMES and not others and not strict_path.lexists(default):
         path = default
     content = (_OVERRIDE_HEADER + yaml.safe_dump(dict(override))).encode()
-    if path.exists() and path.read_bytes() != content:
+    if strict_path.exists(path) and path.read_bytes() != content:
         raise FailedPrecondition(f"{path} exists", hint="rename it, and run the command again")
     write_file(path, content, 0o644)
     return str(path)

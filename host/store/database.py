@@ -24,6 +24,7 @@ from dray.errors import FailedPrecondition
 from dray.host.store.bolt import BoltDatabase, open_database
 from dray.scheduler.store.core.etcd_members import Member, Membership
 from dray.scheduler.store.etcd.raft_log import decode_member, read_logged_membership
+from dray.utils import strict_path
 
 _META_BUCKET: Final = b"meta"
 _MEMBERS_BUCKET: Final = b"members"
@@ -68,7 +69,7 @@ def repair_member_list(data_directory: Path) -> list[str]:
         FailedPrecondition: etcd is running, or its files are damaged. Nothing was changed.
         OSError: The disk is full or broken. Nothing was changed.
     """
-    if not database_file(data_directory).exists():
+    if not strict_path.exists(database_file(data_directory)):
         return []
     with open_database(database_file(data_directory)) as database:
         meta = database.read_bucket(_META_BUCKET)

@@ -30,6 +30,7 @@ from dray.host.store.database import (
 from dray.host.store.members import move_etcd_data_aside
 from dray.host.store.program import find_etcdutl, read_recorded_etcd_minor, record_etcd_minor
 from dray.host.store.settings import LOOPBACK, build_etcd_command, build_etcd_options, peer_url
+from dray.utils import strict_path
 from dray.utils.polling import poll_blocking
 from dray.utils.programs import RunningProgram, run_program, start_program, stop_program
 
@@ -88,7 +89,7 @@ def create_etcd_from_database(
         database.rename(target)
         detach_from_cluster(layout.etcd_data_directory)
     generation = _increment_generation(layout, name, address, above, is_new_instance)
-    if not any(target.parent.glob("*.snap")):
+    if not any(strict_path.glob(target.parent, "*.snap")):
         raise FailedPrecondition("etcd did not write a Raft snapshot of the restored data")
     return generation
 

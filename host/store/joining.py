@@ -26,6 +26,7 @@ from dray.host.store.members import (
 from dray.host.store.program import choose_etcd_minor, read_etcd_version, record_etcd_minor
 from dray.host.store.settings import render_etcd_settings
 from dray.tls import Tls
+from dray.utils import strict_path
 from dray.views import ManagerKeys
 
 PROMOTE_ATTEMPT_S: Final = 2.0  # between two checks that the local etcd still runs
@@ -79,7 +80,7 @@ async def join_etcd(steps: SetupSteps, urls: str, tls: Tls, name: str, address: 
         DrayError: etcd refused the member, or it did not catch up. The call can be retried.
     """
     layout = steps.layout
-    had_settings = await asyncio.to_thread(layout.etcd_settings_file.exists)
+    had_settings = await asyncio.to_thread(strict_path.exists, layout.etcd_settings_file)
     has_data = await asyncio.to_thread(has_etcd_data, layout)
     if not has_data:
         version = find_oldest_version(await _fetch_member_versions(urls, tls))

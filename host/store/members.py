@@ -16,6 +16,7 @@ from dray.addresses import parse_service_urls
 from dray.host.layout import HostLayout
 from dray.host.store.settings import peer_url
 from dray.tls import Tls
+from dray.utils import strict_path
 
 if TYPE_CHECKING:
     from dray.scheduler.store.etcd.members import EtcdMembershipClient
@@ -27,7 +28,7 @@ PROMOTE_TIMEOUT_S = 300.0  # up to 2 GiB must be replicated first
 
 def has_etcd_data(layout: HostLayout) -> bool:
     """Return whether the local etcd has ever been a member, that is, has a write-ahead log."""
-    return any((layout.etcd_data_directory / "member/wal").glob("*.wal"))
+    return any(strict_path.glob(layout.etcd_data_directory / "member/wal", "*.wal"))
 
 
 def move_etcd_data_aside(layout: HostLayout, command_name: str) -> None:
@@ -40,15 +41,15 @@ def move_etcd_data_aside(layout: HostLayout, command_name: str) -> None:
 
 def rename_with_numeric_suffix(path: Path) -> None:
     """Keep data that an earlier command moved aside: it may be the only good copy."""
-    if path.exists():
+    if strict_path.exists(path):
         numbered = (path.with_name(f"{path.name}-{number}") for number in itertools.count(1))
-        path.rename(next(candidate for candidate in numbered if not candidate.exists()))
+        path.rename(next(candidate for candidate in numbered if not strict_path.exists(candidate)))
 
 
 def restore_set_aside_data(layout: HostLayout, command_name: str) -> None:
     """Undo `move_etcd_data_aside` if the command was interrupted before new data was in place."""
     kept = _set_aside_path(layout, command_name)
-    if kept.exists() and not has_etcd_data(layout):
+    if strict_path.exists(kept) and not has_etcd_data(layout):
         shutil.rmtree(layout.etcd_data_directory, ignore_errors=True)
         kept.rename(layout.etcd_data_directory)
 

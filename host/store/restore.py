@@ -27,6 +27,7 @@ from dray.host.store.generation import create_etcd_from_database, read_highest_g
 from dray.host.store.members import rename_with_numeric_suffix
 from dray.host.store.program import choose_etcd_minor, record_etcd_minor
 from dray.host.store.settings import render_etcd_settings
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 
 SNAPSHOT_DIGEST_BYTES: Final = 32  # follows the database; verified when the backup was made
@@ -94,7 +95,7 @@ def restore_backup(
         generation = create_etcd_from_database(
             snapshot, staging, name, address, read_highest_generation(layout), is_new_instance=True
         )
-        has_old = manager_directory.exists()
+        has_old = strict_path.exists(manager_directory)
         if has_old:
             rename_with_numeric_suffix(replaced)
         if is_mount:
@@ -104,7 +105,7 @@ def restore_backup(
                 manager_directory.rename(replaced)
             staging.manager_directory.rename(manager_directory)
         older = replaced / layout.backup_directory.name
-        if older.exists():  # one of them may be wanted next
+        if strict_path.exists(older):  # one of them may be wanted next
             older.rename(layout.backup_directory)
     finally:
         shutil.rmtree(staging.root, ignore_errors=True)
@@ -117,7 +118,8 @@ def restore_backup(
 
 def _swap_mount_contents(mount_point: Path, staging: HostLayout, replaced: Path) -> None:
     """Swap the contents of a mount point, which cannot be renamed itself."""
-    kept_paths = {staging.root, mount_point / "lost+found", *mount_point.glob(f"{replaced.name}-*")}
+    replaced_earlier = strict_path.glob(mount_point, f"{replaced.name}-*")
+    kept_paths = {staging.root, mount_point / "lost+found", *replaced_earlier}
     old = [path for path in mount_point.iterdir() if path not in kept_paths]
     replaced.mkdir(mode=0o700)
     for path in old:

@@ -53,6 +53,7 @@ from dray.node.volumes.pool.replacement import ORPHAN_SUFFIX, Replacements
 from dray.node.volumes.pool.runtime import PoolRuntime
 from dray.node.volumes.pool.snapshots import Snapshots
 from dray.tls import TlsFiles
+from dray.utils import strict_path
 
 # Placeholders for required settings, in case the settings were already removed.
 PLACEHOLDER_SETTINGS: Final = {
@@ -119,7 +120,7 @@ def read_installation(variables: Mapping[str, str], file: Path) -> NodeInstallat
     Raises:
         DrayError: A setting is wrong, or a file cannot be read.
     """
-    has_settings = bool(variables) or file.is_file()
+    has_settings = bool(variables) or strict_path.isfile(file)
     settings = NodeSettings.load(
         [], variables if has_settings else PLACEHOLDER_SETTINGS, default_file=file
     )
@@ -188,7 +189,7 @@ async def clean_up(
 
 def _lock_data_directory(directory: Path) -> int:
     """Return the lock descriptor that keeps a daemon from starting; -1 without a directory."""
-    if not directory.is_dir():
+    if not strict_path.isdir(directory):
         return -1
     try:
         return lock_directory(directory)

@@ -8,6 +8,7 @@ import secrets
 
 from dray.errors import FailedPrecondition, NotFound
 from dray.node.core.mountinfo import parse_mountinfo
+from dray.utils import strict_path
 
 
 def resolve_volume_directory(volume: str, mountpoint: str, *, allows_disks: bool = False) -> str:
@@ -27,9 +28,9 @@ def resolve_volume_directory(volume: str, mountpoint: str, *, allows_disks: bool
         )
     directory = os.path.realpath(mountpoint)
     try:
-        if os.path.isdir(old_path := old_data_path(directory)):
+        if strict_path.isdir(old_path := old_data_path(directory)):
             os.rename(
-                old_path, new_staging_path(directory) if os.path.isdir(directory) else directory
+                old_path, new_staging_path(directory) if strict_path.isdir(directory) else directory
             )
         os.close(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
         mounts = [] if allows_disks else _read_mount_points()
@@ -55,9 +56,9 @@ def resolve_bind_directory(path: str) -> str:
         FailedPrecondition: It is no directory, or its files cannot be read and replaced directly.
     """
     real_path = os.path.realpath(path)
-    if not os.path.exists(real_path) and not os.path.exists(old_data_path(real_path)):
+    if not strict_path.exists(real_path) and not strict_path.exists(old_data_path(real_path)):
         raise NotFound(f"{path} does not exist on this node")
-    if os.path.exists(real_path) and not os.path.isdir(real_path):
+    if strict_path.exists(real_path) and not strict_path.isdir(real_path):
         raise FailedPrecondition(
             f"{path} is not a directory",
             hint="mount the directory that contains it",

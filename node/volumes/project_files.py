@@ -10,6 +10,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
+from dray.utils import strict_path
+
 _COMPOSE_BYTES_MAX: Final = 4_000_000
 _DIRECTORIES_MAX: Final = 1_000  # in which a project is looked for, below `..`
 
@@ -21,8 +23,8 @@ def list_own_paths(directory: Path, files: Iterable[str], config: Mapping[str, A
     names = [item.get("file") for item in declared if isinstance(item, Mapping)]
     own = (directory / name for name in (*files, ".env", *names) if isinstance(name, str))
     # An empty file stands for a secret that a service generates in the volume.
-    paths = [path for path in own if os.path.isfile(path) and path.stat().st_size]
-    return [*paths, *filter(os.path.lexists, [directory / ".git"])]
+    paths = [path for path in own if strict_path.isfile(path) and path.stat().st_size]
+    return [*paths, *filter(strict_path.lexists, [directory / ".git"])]
 
 
 def find_own_paths(root: Path, key: str) -> list[Path]:
@@ -33,14 +35,18 @@ def find_own_paths(root: Path, key: str) -> list[Path]:
     parts = key.rstrip("/").split("/")
     if parts != ["."] and set(parts) != {".."}:
         return []
-    directories, paths = [root], list(filter(os.path.lexists, [root / ".git"]))
+    directories, paths = [root], list(filter(strict_path.lexists, [root / ".git"]))
     for _ in range(parts.count("..")):
         children = (child for parent in directories for child in parent.iterdir())
-        real = (child for child in children if child.is_dir() and not child.is_symlink())
+        real = (child for child in children if strict_path.isdir(child) and not child.is_symlink())
         directories = list(islice(real, _DIRECTORIES_MAX))
     for directory in directories:
         for name, config in _read_compose_files(directory):
-            env_files = (path.name for glob in (".env.*", "*.env") for path in directory.glob(glob))
+            env_files = (
+                path.name
+                for glob in (".env.*", "*.env")
+                for path in strict_path.glob(directory, glob)
+            )
             paths += list_own_paths(directory, (name, *env_files), config)
     # Containers may have planted links, so only what really is below the root counts.
     located = {path.parent.resolve() / path.name for path in paths}
@@ -50,7 +56,7 @@ def find_own_paths(root: Path, key: str) -> list[Path]:
 def _read_compose_files(directory: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
     import yaml
 
-    for path in (*directory.glob("*.yaml"), *directory.glob("*.yml")):
+    for path in (*strict_path.glob(directory, "*.yaml"), *strict_path.glob(directory, "*.yml")):
         config: object = None
         # A file that is being edited may be invalid, and still counts by its name.
         with contextlib.suppress(OSError, yaml.YAMLError, RecursionError):
@@ -65,11 +71,11 @@ def _read_compose_files(directory: Path) -> Iterator[tuple[str, Mapping[str, Any
 def clear_place(staging: Path, relative: Path) -> Path:
     """Remove what restored files have at a path, make its parents, and return it. Blocks."""
     for parent in (staging / parent for parent in reversed(relative.parents)):
-        if parent.is_symlink() or not parent.is_dir():
+        if parent.is_symlink() or not strict_path.isdir(parent):
             parent.unlink(missing_ok=True)
             parent.mkdir()
     target = staging / relative
-    if target.is_dir() and not target.is_symlink():
+    if strict_path.isdir(target) and not target.is_symlink():
         shutil.rmtree(target)
     else:
         target.unlink(missing_ok=True)

@@ -19,6 +19,7 @@ from dray.node.volumes.tree import (
     wrap_file_errors,
     write_chattr_flags,
 )
+from dray.utils import strict_path
 from dray.volume_archive.entries import (
     FileChunk,
     FileEntry,
@@ -129,7 +130,7 @@ def _create_entry(tree: FileTree, entry: FileEntry, chunks: Iterable[FileChunk])
         os.symlink(entry.link, location)
     elif entry.kind is not FileKind.DIRECTORY:
         os.mknod(location, FILE_TYPE_BY_KIND[entry.kind] | 0o600, os.makedev(*entry.device))
-    elif os.path.islink(location) or not os.path.isdir(location):  # its files may come first
+    elif os.path.islink(location) or not strict_path.isdir(location):  # its files may come first
         os.mkdir(location, 0o700)
     return ""
 

@@ -39,6 +39,7 @@ from dray.node.volumes.directories import (
     resolve_bind_directory,
     resolve_volume_directory,
 )
+from dray.utils import strict_path
 from dray.utils.priority import wrap_as_helper
 from dray.utils.processes import Worker
 from dray.views import VolumeTarget
@@ -398,7 +399,7 @@ async def remove_directory(path: str) -> None:
     Raises:
         DrayError: Some are left.
     """
-    if await asyncio.to_thread(os.path.lexists, path):
+    if await asyncio.to_thread(strict_path.lexists, path):
         async with _run_worker("remove", _VolumeLocation(path)):
             pass
 

@@ -15,6 +15,7 @@ from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.file_sync.containers import ContainerSync
 from dray.cli.workflows.file_sync.core import WatchActions, WatchRule, plan_actions
 from dray.errors import DrayError, UsageError
+from dray.utils import strict_path
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -85,7 +86,7 @@ def _watch_paths(rules: tuple[WatchRule, ...]) -> Iterator[dict[str, bool]]:
         yield_on_timeout=True,
     ):
         paths_present = {path: True for _, changed in changes for path in _walk_files(changed)}
-        yield paths_present | {path: False for _, path in changes if not os.path.lexists(path)}
+        yield paths_present | {path: False for _, path in changes if not strict_path.lexists(path)}
 
 
 def _walk_files(path: str) -> Iterator[str]:

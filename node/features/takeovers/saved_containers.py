@@ -37,6 +37,7 @@ from dray.node.runtime.docker.storage import KEEPER_NAME_PREFIX
 from dray.node.runtime.failures import EngineFailed
 from dray.node.runtime.interface import HELPER_VOLUME_PATH, VolumeRequest
 from dray.node.volumes.pool.btrfs import sync_directory
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 from dray.views import ComposeContainer
 
@@ -197,7 +198,7 @@ class SavedContainers:
                         await self._engine.remove_network(network["Id"])
 
     def _is_saved(self, project: str) -> bool:
-        paths = self._directory.parent.glob(f"*/*/{_RECORD_FILE}")
+        paths = strict_path.glob(self._directory.parent, f"*/*/{_RECORD_FILE}")
         return any(path.parent.parent.name == project for path in paths)
 
     async def _list_removed(self) -> list[tuple[ComposeContainer, SavedContainer]]:
@@ -212,7 +213,8 @@ class SavedContainers:
         return sorted(removed, key=lambda item: datetime.fromisoformat(item[1].details["Created"]))
 
     def _read_successors(self) -> dict[str, str]:
-        return {path.stem: path.read_text() for path in self._directory.glob("*.successor")}
+        paths = strict_path.glob(self._directory, "*.successor")
+        return {path.stem: path.read_text() for path in paths}
 
     async def _find_obstacle(self, container: ComposeContainer, saved: SavedContainer) -> str:
         """Return why a container cannot be created as it was; the engine would add empty mounts."""
@@ -221,7 +223,7 @@ class SavedContainers:
                 return f"its volume {name} was deleted"
         for mount in saved.details.get("Mounts") or ():
             is_bind, source = mount.get("Type") == "bind", mount.get("Source")
-            if is_bind and not await asyncio.to_thread(os.path.exists, source):
+            if is_bind and not await asyncio.to_thread(strict_path.exists, source):
                 return f"{source} no longer exists"
         if await self._engine.inspect_image(saved.image_id) is None:
             text = f"its image {saved.details['Config']['Image']} was deleted"
@@ -298,7 +300,8 @@ class SavedContainers:
         self, name: str, directory: Path, uid: int, gid: int, mode: int
     ) -> None:
         runtime, marker = self._node.runtime, directory / f"{name}.restoring"
-        if await runtime.volume_exists(name) and not await asyncio.to_thread(marker.exists):
+        was_interrupted = await asyncio.to_thread(strict_path.exists, marker)
+        if await runtime.volume_exists(name) and not was_interrupted:
             return
         await asyncio.to_thread(write_file, marker, b"")
         if refused := await runtime.ensure_volume(VolumeRequest(name, labels=(_LABEL_ANONYMOUS,))):

@@ -39,6 +39,7 @@ from dray.node.volumes.journals.records import (
     read_boot_id,
 )
 from dray.node.volumes.pool.blocking import run_to_end
+from dray.utils import strict_path
 
 JOURNALS_DIRECTORY: Final = "journals"  # in the node's data directory
 RETRY_INTERVAL_S: Final = 60.0
@@ -74,7 +75,7 @@ class JournalKeeper:
 
     def load(self) -> None:
         """Read the records of an earlier daemon; blocks."""
-        for path in self._directory.glob("*.json"):
+        for path in strict_path.glob(self._directory, "*.json"):
             try:
                 self._records[path.stem] = JournalRecord.load(path)
             except (OSError, ValueError, TypeError, KeyError) as error:
@@ -113,7 +114,7 @@ class JournalKeeper:
 
     def _describe_stale(self, record: JournalRecord) -> str:
         for file in record.files:
-            if kept := sorted(self._directory.glob(f"{file.aside_prefix}-*")):
+            if kept := sorted(strict_path.glob(self._directory, f"{file.aside_prefix}-*")):
                 return (
                     f"{file.target} may lack commits: a journal did not match the file, and is "
                     f"kept on the node as {kept[0]}; delete it if you have replaced the database"
@@ -295,10 +296,10 @@ def _find_file(source: str, subpath: str, mount: Mount) -> MountedFile | None:
 
 def _choose_layer(record: JournalRecord, file: MountedFile, named_layer: str) -> str:
     """Return the directory that has a file's journals; empty: the engine must be asked."""
-    if os.path.isdir(record.layer):
+    if strict_path.isdir(record.layer):
         return record.layer
     # The container was not seen running, so only the mount point shows that no link is in the way.
-    has_mount_point = os.path.isdir(named_layer) and files.read_status(file.target, named_layer)
+    has_mount_point = strict_path.isdir(named_layer) and files.read_status(file.target, named_layer)
     return named_layer if has_mount_point else ""
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from dray.errors import FailedPrecondition
 from dray.node.volumes.local.store import flush_files
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 
 
@@ -42,7 +43,7 @@ def link_or_copy(source: str, target: str, record: Path, written_paths: Collecti
 
 def refresh_unused_copy(record: Path) -> None:
     """Copy a file again if it has changed and its copy has not; later calls do nothing."""
-    if not record.exists():
+    if not strict_path.exists(record):
         return
     try:
         source, source_version, target, target_version = json.loads(record.read_bytes())
@@ -71,7 +72,7 @@ def put_file(source: str, target: str, *, may_copy: bool) -> None:
 
 def read_file_version(path: str) -> list[int]:
     """Return what changes when a file is written or replaced; empty: there is no such file."""
-    status = os.stat(path) if os.path.isfile(path) else None
+    status = os.stat(path) if strict_path.isfile(path) else None
     return [status.st_ino, status.st_size, status.st_mtime_ns] if status else []
 
 

@@ -47,6 +47,7 @@ from dray.node.volumes.local.store import Upload, VersionStore
 from dray.node.volumes.local.users import find_container_user
 from dray.node.volumes.pool.blocking import run_to_end
 from dray.node.volumes.pool.runtime import get_host_paths
+from dray.utils import strict_path
 from dray.views import DirectoryReport
 
 PIECE_BYTES: Final = 1_048_576
@@ -277,8 +278,8 @@ class LocalDirectories:
                 )
             return report
         request = build_volume_request(volume, project, cluster_id)
-        is_file = await self._call(project, os.path.isfile, path)
-        if is_file != volume.local.is_file and await self._call(project, os.path.exists, path):
+        is_file = await self._call(project, strict_path.isfile, path)
+        if is_file != volume.local.is_file and await self._call(project, strict_path.exists, path):
             raise FailedPrecondition(f"{path} is {'a' if is_file else 'no'} file on the node")
         if not volume.local.is_file:
             await self._call(project, lambda: os.makedirs(path, 0o755, exist_ok=True))
@@ -304,8 +305,8 @@ class LocalDirectories:
 
     async def sweep(self, now_unix_s: float) -> None:
         """Remove the versions that neither the leader nor a container has used for long."""
-        projects = await self._call("", lambda: [path.name for path in self._root.glob("*")])
-        for project in projects:
+        paths = await self._call("", strict_path.glob, self._root, "*")
+        for project in (path.name for path in paths):
             store = VersionStore(self._root, project)
             # The manifests of removed projects stay for long, and need no request to the engine.
             has_trees = await self._call(project, store.has_trees)

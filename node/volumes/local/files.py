@@ -15,6 +15,7 @@ from dray.node.volumes.local.store import VersionStore
 from dray.node.volumes.staging import sync_file_system
 from dray.node.volumes.tree import FileTree, remove_tree, wrap_file_errors
 from dray.units import format_size
+from dray.utils import strict_path
 
 
 def ensure_tree(store: VersionStore, digest: str) -> str:
@@ -25,9 +26,9 @@ def ensure_tree(store: VersionStore, digest: str) -> str:
     """
     tree_path = store.locate("trees", digest)
     manifest = store.read_manifest(digest)
-    if manifest is None or not (tree_path.exists() or not store.list_missing(manifest)):
+    if manifest is None or not (strict_path.exists(tree_path) or not store.list_missing(manifest)):
         raise NotFound("the node has not received the files of this version")
-    if not tree_path.exists():
+    if not strict_path.exists(tree_path):
         _write_tree(store, manifest, tree_path)
     os.utime(tree_path)
     mounted = (entry.path for entry in manifest.entries if is_mounted_file(entry))

@@ -41,6 +41,7 @@ from dray.node.volumes.local.files import (
 from dray.node.volumes.local.records import VolumeRecords
 from dray.node.volumes.local.store import VersionStore, flush_files
 from dray.node.volumes.tree import FileTree, wrap_file_errors
+from dray.utils import strict_path
 from dray.views import DirectoryFiles, DirectoryReport
 from dray.volume_archive.entries import FileKind, display_path
 
@@ -338,7 +339,7 @@ class VolumeDirectory:
                     os.unlink(temporary)
 
     def _check_untouched(self, path: str, location: str) -> None:
-        now = _identify(os.lstat(location)) if os.path.lexists(location) else None
+        now = _identify(os.lstat(location)) if strict_path.lexists(location) else None
         if now != self._seen.get(path):
             raise _build_changed_error(path)
 

@@ -29,6 +29,7 @@ from dray.cluster.mirrors import digest_contents
 from dray.errors import FailedPrecondition, NotFound, Unavailable
 from dray.node.volumes.local.store import VersionStore, flush_files
 from dray.node.volumes.tree import remove_tree
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 from dray.views import MirrorState
 
@@ -61,7 +62,7 @@ class MirrorFiles:
 
     def has_files(self) -> bool:
         """Return whether the mirror has received a version."""
-        return bool(self.read_state().digest) and self.path.is_dir()
+        return bool(self.read_state().digest) and strict_path.isdir(self.path)
 
     def locate_mount_source(self) -> Path:
         """Return what containers mount: the mirror's directory, or its single file."""
@@ -98,7 +99,7 @@ class MirrorFiles:
         if digest != state.digest or state.sequence < sequence_min:
             state = MirrorState(digest, max(state.sequence, sequence_min) + 1)
             self._record(state)
-        if self.path.is_dir():  # a container has started while the directory was missing
+        if strict_path.isdir(self.path):  # a container has started while the directory was missing
             self.update(state)
         return state
 
@@ -113,7 +114,7 @@ class MirrorFiles:
         if manifest is None or store.list_missing(manifest):
             raise NotFound("the node has not received the files of this version")
         os.utime(store.directory)
-        is_intact = self.has_files() and not self._unfinished_path.exists()
+        is_intact = self.has_files() and not strict_path.exists(self._unfinished_path)
         if is_intact and (old.digest, old.sequence) == (state.digest, state.sequence):
             return
         previous = store.read_manifest(old.digest) if is_intact else None
@@ -144,7 +145,7 @@ class MirrorFiles:
                     path.unlink()
 
     def _read(self, directory: str, *, is_stored: bool) -> Manifest:
-        if os.path.isfile(directory):
+        if strict_path.isfile(directory):
             return self._read_single_file(directory, is_stored=is_stored)
         with _open(directory, os.O_DIRECTORY) as root:
             _check_limits(root)
@@ -189,7 +190,9 @@ class MirrorFiles:
         return digest
 
     def _lacks_content(self, digest: str) -> bool:
-        return digest != EMPTY_DIGEST and not self._store.locate("contents", digest).exists()
+        return digest != EMPTY_DIGEST and not strict_path.exists(
+            self._store.locate("contents", digest)
+        )
 
     def _read_file(self, parent: int, name: str, size_bytes: int, is_stored: bool) -> str:
         """Return the digest of a file's first bytes; a log may have grown since."""
@@ -255,7 +258,7 @@ class MirrorFiles:
 
 def can_be_mirrored(path: str) -> bool:
     """Return whether a server has a directory or a regular file at a path."""
-    return os.path.isdir(path) or os.path.isfile(path)
+    return strict_path.isdir(path) or strict_path.isfile(path)
 
 
 @contextlib.contextmanager
@@ -312,7 +315,7 @@ def _make_entry(path: str, kind: EntryKind, status: os.stat_result, content: str
 
 
 def _is_directory(path: Path) -> bool:
-    return not path.is_symlink() and path.is_dir()
+    return not path.is_symlink() and strict_path.isdir(path)
 
 
 def _set_attributes(path: Path, entry: Entry) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -25,6 +24,7 @@ from dray.node.volumes.local.replaced_files import has_replaced_file
 from dray.node.volumes.local.store import CONTENT_TTL_S, VersionStore
 from dray.node.volumes.pool.blocking import run_to_end
 from dray.node.volumes.tree import remove_tree
+from dray.utils import strict_path
 from dray.views import DirectoryAction, DirectoryCommand, MirrorState
 
 _REFRESH_TIMEOUT_S: Final = 10.0  # then a task starts on the version that the node has
@@ -116,7 +116,7 @@ class Mirrors:
         self, path: str, task_ids: Sequence[TaskId], cluster_id: ClusterId
     ) -> MirrorState:
         """Report the age of this server's file, and the tasks that still have an earlier one."""
-        if not await asyncio.to_thread(os.path.isfile, path):
+        if not await asyncio.to_thread(strict_path.isfile, path):
             return MirrorState()
         outdated = [
             task_id
@@ -162,7 +162,8 @@ class Mirrors:
         def is_expired(path: Path) -> bool:
             return now_unix_s - path.stat().st_mtime > CONTENT_TTL_S
 
-        paths = await asyncio.to_thread(lambda: list(filter(is_expired, self._root.glob("*"))))
+        mirrors = await asyncio.to_thread(strict_path.glob, self._root, "*")
+        paths = await asyncio.to_thread(lambda: list(filter(is_expired, mirrors)))
         containers = await self._runtime.list_mounts() if paths else ()
         mounted = {path for container in containers for path in container.read_only_paths}
         for path in paths:

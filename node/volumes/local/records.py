@@ -19,6 +19,7 @@ from typing import Final
 from dray.cluster.directories import Entry, is_digest
 from dray.node.volumes.local.core import Right
 from dray.node.volumes.local.store import VersionStore
+from dray.utils import strict_path
 
 VERSIONS_XATTR: Final = "trusted.dray.shipped"  # on the root
 OWNER_XATTR: Final = "trusted.dray.owner"  # on the root, once a service's user has got the files
@@ -108,7 +109,7 @@ class VolumeRecords:
 
     def was_removed(self, path: str) -> bool:
         """Return whether dray's last change to a path on this node was to remove it."""
-        return self._locate("removed", f"{self._name} {path}").exists()
+        return strict_path.exists(self._locate("removed", f"{self._name} {path}"))
 
     def record_removal(self, path: str, *, is_removed: bool) -> None:
         """Set the result of `was_removed`. It is outside the volume, so a restore keeps it."""

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from dray.data.catalogue import FILE_HEAD_BYTES, is_data_file
 from dray.node.volumes.local.adopted_files import put_file, read_file_version
 from dray.node.volumes.local.store import VersionStore, flush_files
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 
 _COMPARED_BYTES_MAX: Final = 16_000_000  # the comparison delays the start of a container
@@ -84,7 +85,7 @@ class ServerFile:
         """Give the volume the server's present file; return a warning for the task, or ""."""
         if (record := self._read_record()) is None:
             return ""
-        if not os.path.lexists(self._target):  # a new volume of the same name
+        if not strict_path.lexists(self._target):  # a new volume of the same name
             self._record_path.unlink()
             return ""
         source, warning = record.source, ""

@@ -31,6 +31,7 @@ from dray.machine.disk_space import free_bytes_min
 from dray.names import check_project_name
 from dray.node.volumes.staging import sync_file_system
 from dray.node.volumes.tree import remove_tree
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 
 CONTENT_TTL_S: Final = 86_400.0  # after the leader has last asked for a version
@@ -88,7 +89,8 @@ class VersionStore:
         a rollback it needs the earlier one.
         """
         manifest, path = self.read_manifest(digest), self.locate("contents", content)
-        if manifest is None or manifest.entries[-1].content == content or not path.exists():
+        has_content = strict_path.exists(path)
+        if manifest is None or manifest.entries[-1].content == content or not has_content:
             return digest
         root, file = manifest.entries[0], manifest.entries[-1]
         if file.kind is not EntryKind.FILE or file.flags & (EntryFlag.DATA | EntryFlag.PLACEHOLDER):
@@ -101,8 +103,8 @@ class VersionStore:
 
     def list_missing(self, manifest: Manifest) -> bytes:
         """Return the selection of a manifest's contents that are not here."""
-        contents = manifest.list_contents()
-        return encode_selection(not self.locate("contents", d).exists() for d, _ in contents)
+        paths = (self.locate("contents", digest) for digest, _ in manifest.list_contents())
+        return encode_selection(not strict_path.exists(path) for path in paths)
 
     def check_space(self, size_bytes: int) -> None:
         """Raise `ResourceExhausted` unless that much can be written; a full disk stops etcd."""
@@ -125,7 +127,11 @@ class VersionStore:
             if path.name not in needed:
                 path.unlink()
         self._sweep_leftovers(now_unix_s)
-        parents = (*self.directory.glob("replaced/*"), *self.directory.glob("*"), self.directory)
+        parents = (
+            *strict_path.glob(self.directory, "replaced/*"),
+            *strict_path.glob(self.directory, "*"),
+            self.directory,
+        )
         for path in parents:  # the project may be gone
             with contextlib.suppress(OSError):  # it is not empty
                 path.rmdir()
@@ -159,14 +165,14 @@ class VersionStore:
         for path, removed_unix_s in self._list("removed"):
             if now_unix_s - removed_unix_s > MANIFEST_TTL_S:
                 path.unlink()
-        for path in list(self.directory.glob("replaced/*/*")):
+        for path in strict_path.glob(self.directory, "replaced/*/*"):
             if now_unix_s - path.lstat().st_mtime > RECOVERY_DAYS * 86_400:
                 remove_tree(str(path))
 
     def _list(self, kind: str) -> list[tuple[Path, float]]:
         """Return the paths of a kind with the time of their last use, the latest first."""
-        paths = ((path, path.lstat().st_mtime) for path in (self.directory / kind).glob("*"))
-        return sorted(paths, key=lambda item: -item[1])
+        paths = strict_path.glob(self.directory / kind, "*")
+        return sorted(((path, path.lstat().st_mtime) for path in paths), key=lambda item: -item[1])
 
 
 class Upload:

@@ -29,6 +29,7 @@ from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import Change, ChangeKind
 from dray.node.volumes.pool.replacement import ORPHAN_SUFFIX, Replacements
 from dray.node.volumes.transfers import copy_directory, remove_directory
+from dray.utils import strict_path
 
 _TEMPORARY_SUFFIX: Final = ".dray-conversion"  # of the volume in which a plain copy is made
 _TEMPORARY_LABELS: Final = {"dray.conversion": "true"}
@@ -93,8 +94,8 @@ class Conversions:
         self.has_replaced_data = False
         try:
             replaced = await self._locate_replaced_data()
-            for name in await call(os.listdir, replaced) if await call(replaced.exists) else ():
-                await remove_directory(str(replaced / name))
+            for path in await call(strict_path.glob, replaced, "*"):
+                await remove_directory(str(path))
         except DrayError:
             self.has_replaced_data = True
             raise
@@ -162,7 +163,7 @@ class Conversions:
             await self._finish_move_in(change)
         elif change.kind is ChangeKind.COPY_IN:
             moved = change.plain_directory + _MOVED_SUFFIX
-            is_moved = await call(os.path.exists, moved)
+            is_moved = await call(strict_path.exists, moved)
             if change.plain_directory and is_moved:
                 await call(_rename, moved, change.plain_directory)
             await self._pool.discard(self._replacements.get_incoming(change.name))
@@ -191,11 +192,11 @@ class Conversions:
         name = change.name
         await self._engine.ensure(name, change.labels, is_pooled=False)
         directory = await self.locate(name)
-        if change.plain_inode and await call(os.path.exists, change.plain_directory):
+        if change.plain_inode and await call(strict_path.exists, change.plain_directory):
             await self._engine.check_not_mounted(name, directory)
             await self._check_empty(name, directory)
             await call(_rename, change.plain_directory, directory)
-        elif await call(self._pool.get_subvolume(name).exists) and not (
+        elif await call(strict_path.exists, self._pool.get_subvolume(name)) and not (
             await call(_has_files, directory)
             and (await call(os.stat, directory)).st_ino == change.plain_inode
         ):  # the copy is incomplete, or a user has pruned it

@@ -31,6 +31,7 @@ from dray.node.volumes.pool.host_mounts import (
     open_real_path,
 )
 from dray.node.volumes.pool.host_records import HostPathRecord
+from dray.utils import strict_path
 
 UNMOUNTED_NOTE: Final = "DRAY-NOT-MOUNTED.txt"
 _OLD_INFIX: Final = ".dray-old-"
@@ -45,12 +46,12 @@ _UNMOUNTED_TEXT: Final = (
 
 def is_same_file(one: str, other: str) -> bool:
     """Return whether two paths exist, and lead to the same file or directory."""
-    return os.path.exists(one) and os.path.exists(other) and os.path.samefile(one, other)
+    return strict_path.exists(one) and strict_path.exists(other) and os.path.samefile(one, other)
 
 
 def looks_like_data_file(path: str) -> bool:
     """Return whether a file is a program's data, rather than one that editors and git replace."""
-    if not os.path.isfile(path):
+    if not strict_path.isfile(path):
         return False
     with open(path, "rb") as file:
         head = file.read(FILE_HEAD_BYTES)
@@ -72,7 +73,7 @@ def mark_retired(record: HostPathRecord) -> None:
         "Services see what you write here only after `dray up` has sent it.\n"
         "`dray status` says what to do.\n"
     )
-    if os.path.lexists(record.real_path):
+    if strict_path.lexists(record.real_path):
         _write_note(locate_retired_note(record), os.fsencode(text))
         _remove_placeholder(record)
 
@@ -115,7 +116,7 @@ def remove_retired_note(record: HostPathRecord) -> None:
 def has_own_files(record: HostPathRecord) -> bool:
     """Return whether an unmounted path has anything but dray's notes and the host's disks."""
     if record.is_file:
-        return os.path.lexists(record.real_path) and not _is_placeholder(record.real_path)
+        return strict_path.lexists(record.real_path) and not _is_placeholder(record.real_path)
     with contextlib.suppress(FileNotFoundError), open_real_path(record.real_path):
         return any(_list_own_entries(record.real_path))
     return False
@@ -143,7 +144,9 @@ def find_later_write(record: HostPathRecord, source: str = "") -> str:
 def is_unsent(record: HostPathRecord, path: str, source: str) -> bool:
     """Return whether an earlier result of `find_later_write` still holds."""
     twin = source and source + path.removeprefix(record.real_path)
-    return os.path.lexists(path) and (record.is_file or not _is_equal(path, os.lstat(path), twin))
+    return strict_path.lexists(path) and (
+        record.is_file or not _is_equal(path, os.lstat(path), twin)
+    )
 
 
 def _is_equal(path: str, status: os.stat_result, twin: str) -> bool:
@@ -185,7 +188,7 @@ def _find_checkout(record: HostPathRecord) -> str:
     candidates = [
         path
         for path in Path(record.real_path).parents
-        if any(os.path.lexists(path / name) for name in (".git", ".dockerignore"))
+        if any(strict_path.lexists(path / name) for name in (".git", ".dockerignore"))
     ]
     parts, parents = Path(record.key).parts, Path(record.path).parents
     if ".." not in parts and 0 < len(parts) <= len(parents):
@@ -294,7 +297,7 @@ def _open_entry(path: str) -> Iterator[str]:
 
 
 def _is_placeholder(path: str) -> bool:
-    has_its_size = os.path.isfile(path) and os.path.getsize(path) == len(_UNMOUNTED_TEXT)
+    has_its_size = strict_path.isfile(path) and os.path.getsize(path) == len(_UNMOUNTED_TEXT)
     return has_its_size and Path(path).read_bytes() == _UNMOUNTED_TEXT
 
 

@@ -12,6 +12,7 @@ from typing import Final
 from dray.errors import FailedPrecondition
 from dray.node.volumes.capture.mounts import read_mounts
 from dray.node.volumes.tree import FileTree
+from dray.utils import strict_path
 
 _MS_RDONLY: Final = 1
 _MS_REMOUNT: Final = 1 << 5
@@ -77,7 +78,7 @@ def mount_volume(source: str, path: str) -> None:
         for disk in disks:
             with FileTree(source) as tree, contextlib.suppress(FileExistsError):
                 inner = tree.resolve_safe_path(os.path.relpath(disk, path), make_parents=True)
-                (os.mkdir if os.path.isdir(disk) else os.mknod)(inner)
+                (os.mkdir if strict_path.isdir(disk) else os.mknod)(inner)
         bind(stack.enter_context(open_real_path(source)), path, is_recursive=False)
         try:
             for disk, covered in disks.items():

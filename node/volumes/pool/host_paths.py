@@ -33,6 +33,7 @@ from dray.node.volumes.pool.blocking import measure_directory, run_to_end
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.node.volumes.pool.host_records import HostPathRecord
 from dray.node.volumes.transfers import copy_directory, remove_directory
+from dray.utils import strict_path
 from dray.views import DirectoryReport, HostPathReport
 
 
@@ -260,7 +261,7 @@ class HostPaths:
         if record.has_compose_files or any(is_within(record.real_path, path) for path in others):
             return
         if await _call(seals.is_sealed, record.real_path):
-            if not await _call(os.path.lexists, host_files.locate_seal_note(record)):
+            if not await _call(strict_path.lexists, host_files.locate_seal_note(record)):
                 await _call(host_files.unseal, record)
                 await _call(host_files.remove_retired_note, record)
         elif await _call(os.path.lexists, host_files.locate_retired_note(record)):
@@ -288,9 +289,9 @@ class HostPaths:
         elif not record.left_unix_s:
             if source and source != path:  # a user has replaced the file or the volume
                 await self._forget(record)
-        elif await _call(os.path.isdir, posixpath.dirname(path)):  # or users have removed it
+        elif await _call(strict_path.isdir, posixpath.dirname(path)):  # or users have removed it
             await _call(host_mounts.unmount_volume, name, path)
-            if not await _call(os.path.exists, source):
+            if not await _call(strict_path.exists, source):
                 raise FailedPrecondition("the volume's files are missing from the node")
             await self._vacate(record, source if record.was_outdated else "")
             await _call(host_mounts.mount_volume, source, path)
@@ -336,7 +337,7 @@ class HostPaths:
             return False
         source = await self._find_source(record)
         needed = (source, posixpath.dirname(record.real_path))
-        if await self._has_data(record) or not await _call(all, map(os.path.exists, needed)):
+        if await self._has_data(record) or not await _call(all, map(strict_path.exists, needed)):
             return False
         directory = posixpath.dirname(source) if record.is_file else source
         copy = await _call(host_files.locate_copy, record)

@@ -13,6 +13,7 @@ from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.names import check_project_name
 from dray.node import older_data
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 
 DIRECTORIES_DIRECTORY: Final = "directories"  # in the data directory
@@ -62,7 +63,7 @@ class HostPathRecord:
 def read_records(root: Path, log: Logger) -> dict[str, HostPathRecord]:
     """Return all readable records by the volume's name."""
     records, known = {}, {field.name for field in fields(HostPathRecord)}
-    for path in root.glob("*/adopted/*.json"):
+    for path in strict_path.glob(root, "*/adopted/*.json"):
         with log_failure(log, "record of a directory not read", OSError, ValueError, TypeError):
             stored = dict(json.loads(path.read_bytes()))
             record = HostPathRecord(**{name: stored[name] for name in known & stored.keys()})

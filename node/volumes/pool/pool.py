@@ -27,6 +27,7 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
 from dray.node.volumes.pool import btrfs, freeze_order, grower, image, sizing
 from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_helper
+from dray.utils import strict_path
 from dray.utils.atomic_files import link_file
 
 POOL_DIRECTORY: Final = "pool"  # in the data directory
@@ -157,7 +158,7 @@ class Pool:
 
     async def exists(self) -> bool:
         """Return whether the node has a pool or is given one, mounted or not."""
-        if self._is_open or await call(self._image.exists):
+        if self._is_open or await call(strict_path.exists, self._image):
             return True  # a file takes precedence: Docker volumes refer to its mount point
         self.root = self._given or self.root
         return self._given is not None
@@ -168,7 +169,7 @@ class Pool:
         Raises:
             DrayError: It cannot be mounted.
         """
-        if self._is_open and await call((self.root / "volumes").is_dir):
+        if self._is_open and await call(strict_path.isdir, self.root / "volumes"):
             return True
         if not await self.exists():
             return False
@@ -292,7 +293,7 @@ class Pool:
 
     async def discard(self, path: Path) -> None:
         """Remove a writable subvolume, or a directory with subvolumes, in one durable step."""
-        if await call(path.exists):
+        if await call(strict_path.exists, path):
             async with self.stage() as staging:
                 await call(path.rename, staging / "discarded")
                 await call(btrfs.sync_directory, path.parent)
@@ -323,7 +324,7 @@ class Pool:
                     f"the storage pool {self.root} is not a directory on btrfs",
                     hint="mount its file system, or correct the node's --pool",
                 )
-            return (self.root / "volumes").is_dir()
+            return strict_path.isdir(self.root / "volumes")
         if not os.path.ismount(self.root):
             image.mount(self._image, self.root)
             with contextlib.suppress(OSError):  # a backup's own clean-up may run before the mount
@@ -336,7 +337,7 @@ class Pool:
     def _make_directories(self) -> None:
         if self.is_in_file and not os.path.ismount(self.root):
             return
-        if not (self.root / "scratch").exists():
+        if not strict_path.exists(self.root / "scratch"):
             btrfs.create_subvolume(self.root / "scratch")
         for name in _DIRECTORIES:
             (self.root / name).mkdir(0o700, exist_ok=True)
@@ -344,7 +345,7 @@ class Pool:
     def _choose_file(self, engine_root: str) -> Path:
         self.directory.mkdir(0o700, parents=True, exist_ok=True)
         if (
-            not os.path.isdir(engine_root)
+            not strict_path.isdir(engine_root)
             or os.path.ismount(self.directory)
             or _is_on_same_disk(self.directory, Path(engine_root))
         ):
@@ -406,8 +407,12 @@ def _is_on_same_disk(one: Path, other: Path) -> bool:
 
 
 def _list_leftovers(root: Path) -> list[Path]:
-    half_removed = (p for p in root.glob("snapshots/*/*") if not (p / SNAPSHOT_RECORD).exists())
-    return [*(root / "staging").iterdir(), *half_removed]
+    leftovers = list((root / "staging").iterdir())
+    for snapshot in strict_path.glob(root, "snapshots/*/*"):
+        with contextlib.suppress(DrayError):  # an unreadable snapshot may be the only copy
+            if not strict_path.exists(snapshot / SNAPSHOT_RECORD):
+                leftovers.append(snapshot)
+    return leftovers
 
 
 def _remove_snapshot(directory: Path) -> None:
@@ -418,7 +423,7 @@ def _remove_snapshot(directory: Path) -> None:
 
 def _remove_staging(path: Path) -> None:
     with contextlib.suppress(FileNotFoundError):
-        if path.is_symlink() or not path.is_dir():
+        if path.is_symlink() or not strict_path.isdir(path):
             path.unlink()
         elif path.stat().st_ino == _SUBVOLUME_INODE:
             btrfs.delete_subvolume(path)

@@ -13,6 +13,7 @@ from pathlib import Path
 from dray.errors import FailedPrecondition
 from dray.node.volumes.pool import btrfs
 from dray.node.volumes.pool.pool import Pool
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 
 
@@ -70,7 +71,7 @@ class Change:
 
 def read_owner(pool: Pool, name: str) -> Owner | None:
     """Return the owner of a volume's writable copy; None: there is no copy."""
-    if not pool.get_subvolume(name).exists():
+    if not strict_path.exists(pool.get_subvolume(name)):
         return None
     path = pool.root / "owners" / name
     with contextlib.suppress(FileNotFoundError), _explain_damage(path):
@@ -124,7 +125,7 @@ def read_change(pool: Pool, name: str) -> Change | None:
 def write_change(pool: Pool, change: Change) -> None:
     """Record a change durably."""
     directory = _get_directory(pool)
-    if not directory.exists():
+    if not strict_path.exists(directory):
         directory.mkdir(0o700, parents=True, exist_ok=True)
         btrfs.sync_directory(pool.directory)
         btrfs.sync_directory(pool.directory.parent)

@@ -23,6 +23,7 @@ from dray.node.volumes.pool.engine_volumes import EngineVolumes
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import Change, ChangeKind, Owner
 from dray.node.volumes.pool.snapshots import Snapshots
+from dray.utils import strict_path
 
 ORPHAN_SUFFIX: Final = "orphaned"  # of a subvolume whose Docker volume was removed by hand
 KEPT_VOLUMES_MAX: Final = 1_000  # with one suffix
@@ -85,7 +86,7 @@ class Replacements:
         """Undo or finish an interrupted change; return the key under which old data is kept."""
         current = await call(btrfs.read_subvolume, self._pool.get_subvolume(change.name))
         is_old = current is not None and current.uuid == change.old_uuid
-        has_incoming = await call(self.get_incoming(change.name).exists)
+        has_incoming = await call(strict_path.exists, self.get_incoming(change.name))
         is_pooled = self._engine.is_pooled(await self._runtime.find_volume(change.name))
         is_incomplete = bool(change.labels) and not has_incoming and (is_old or current is None)
         if is_incomplete or (is_old and is_pooled):
@@ -104,12 +105,12 @@ class Replacements:
                 await self._pool.discard(path)
         kept_key = ""
         kept = self._pool.get_subvolume(change.kept_name) if change.kept_name else None
-        if kept is not None and await call(kept.exists):
+        if kept is not None and await call(strict_path.exists, kept):
             await self._engine.ensure(change.kept_name, change.kept_labels, is_pooled=True)
             kept_key = change.kept_labels[LABEL_VOLUME_KEY]
             self._pool.log.warning("data of a volume kept", volume=name, kept=change.kept_name)
         if change.labels:
-            if await call((incoming := self.get_incoming(name)).exists):
+            if await call(strict_path.exists, incoming := self.get_incoming(name)):
                 await call(self._put_in_place, incoming, name, change.labels, change.lineage)
             await self._engine.ensure(name, change.labels, is_pooled=True)
             await call(renew_mounts, name, str(self._pool.get_data_directory(name)))
@@ -123,7 +124,7 @@ class Replacements:
 
     def move(self, subvolume: Path, path: Path) -> None:
         """Rename a subvolume durably, never onto another. Blocks."""
-        if path.exists():
+        if strict_path.exists(path):
             raise FailedPrecondition(f"{path} is in the way", hint="move it elsewhere")
         subvolume.rename(path)
         btrfs.sync(self._pool.root)
@@ -178,7 +179,7 @@ class Replacements:
             ending = f".{suffix}" if number == 1 else f".{suffix}-{number}"
             if len(name + ending) > _NAME_LENGTH_MAX:
                 break
-            is_taken = await call(self._pool.get_subvolume(name + ending).exists)
+            is_taken = await call(strict_path.exists, self._pool.get_subvolume(name + ending))
             if not is_taken and not await self._runtime.volume_exists(name + ending):
                 return ending
         raise FailedPrecondition(f"there is no free name {name}.{suffix} for the data of {name}")

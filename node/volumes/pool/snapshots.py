@@ -37,6 +37,7 @@ from dray.node.volumes.capture.writers import find_pool_writers
 from dray.node.volumes.pool import btrfs
 from dray.node.volumes.pool.blocking import call, limit_stall, measure_held, run_helper
 from dray.node.volumes.pool.pool import SNAPSHOT_RECORD, Pool
+from dray.utils import strict_path
 from dray.utils.atomic_files import write_file
 
 SUBVOLUME: Final = "subvolume"
@@ -209,7 +210,7 @@ class Snapshots:
             for path in subvolumes:
                 name, snapshot_id = path.parts[-3:-1]
                 async with self._pool.get_volume_lock(f"snapshots/{name}"):
-                    if not await call(path.with_name(SNAPSHOT_RECORD).exists):
+                    if not await call(strict_path.exists, path.with_name(SNAPSHOT_RECORD)):
                         raise NotFound(f"volume {name} has no snapshot {snapshot_id} on this node")
             yield
         finally:
@@ -263,7 +264,7 @@ def _write_record(staging: Path, record: SnapshotRecord, *, flushes: bool) -> No
 
 
 def _rename_durably(staging: Path, path: Path) -> None:
-    if (path / SNAPSHOT_RECORD).exists():  # a concurrent command has stored the same snapshot
+    if strict_path.exists(path / SNAPSHOT_RECORD):  # a concurrent command has stored it
         return
     path.parent.mkdir(exist_ok=True)
     staging.rename(path)
@@ -283,7 +284,8 @@ def _check_received(staging: Path) -> None:
     is_alone = os.listdir(staging) == [SUBVOLUME] and not path.is_symlink()
     subvolume = btrfs.read_subvolume(path) if is_alone else None
     data = path / "data"
-    if subvolume is None or not subvolume.is_received or data.is_symlink() or not data.is_dir():
+    has_data = not data.is_symlink() and strict_path.isdir(data)
+    if subvolume is None or not subvolume.is_received or not has_data:
         raise FailedPrecondition("the stream does not contain one complete snapshot of a volume")
 
 

@@ -24,6 +24,7 @@ from dray.scheduler.store.core.etcd_members import (
     replay_changes,
 )
 from dray.scheduler.store.etcdpb import storage_pb2 as pb
+from dray.utils import strict_path
 
 RECORD_BYTES_MAX: Final = 64 * 1024**2  # a log file's size; a request has at most 1.5 MiB
 _ENTRY_RECORD: Final = 2
@@ -69,7 +70,7 @@ def decode_member(fields: Mapping[str, Any]) -> Member:
 
 def _find_snapshot(directory: Path, index: int) -> pb.RaftSnapshot | None:
     """Return the newest intact snapshot that is not past a position."""
-    for path in sorted(directory.glob("*-*.snap"), key=_index_in_name, reverse=True):
+    for path in sorted(strict_path.glob(directory, "*-*.snap"), key=_index_in_name, reverse=True):
         if _index_in_name(path) <= index:
             try:
                 file = pb.SnapshotFile.FromString(path.read_bytes())
@@ -102,7 +103,7 @@ def _decode_snapshot(snapshot: pb.RaftSnapshot) -> Membership:
 
 def _read_changes(directory: Path, after: int, until: int) -> list[MembershipChange]:
     """Return the changes at the positions after one, up to and including another."""
-    files = sorted(directory.glob("*-*.wal"))
+    files = sorted(strict_path.glob(directory, "*-*.wal"))
     first = max((n for n, path in enumerate(files) if _index_in_name(path) <= after), default=0)
     changes: list[tuple[int, MembershipChange]] = []
     last_index = after
