@@ -52,9 +52,10 @@ def glob(directory: Path, pattern: str) -> list[Path]:
 
 
 def _read_mode(path: str | Path, *, follow_symlinks: bool = True) -> int | None:
+    mode = None
     with _allow_absence(path):
-        return os.stat(path, follow_symlinks=follow_symlinks).st_mode
-    return None
+        mode = os.stat(path, follow_symlinks=follow_symlinks).st_mode
+    return mode
 
 
 @contextlib.contextmanager
