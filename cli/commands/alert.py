@@ -18,6 +18,7 @@ from dray.utils.utf8 import NotUtf8, decode_text
 EXAMPLES = {
     "dray alert add ntfys://ntfy.example.com/ops": "send all problems to ntfy",
     "dray alert add https://example.com/hook -p shop": "post those of shop as JSON",
+    "dray alert add - --logs": "read the URL from standard input, and send log lines too",
     "dray alert ls": "show the targets, their failures and the silences",
     "dray alert test": "send a test message to every target",
     "dray alert rm slack": "stop sending to a target",
@@ -43,7 +44,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="PROJECT",
         help="only the problems of this project; repeatable (default: all problems)",
     )
-    adding.add_argument("--no-logs", action="store_true", help="leave log lines out of messages")
+    adding.add_argument(
+        "--logs",
+        action=argparse.BooleanOptionalAction,
+        default=False,
+        help="send log lines, and causes that may quote them (default: no)",
+    )
     adding.add_argument(
         "--heartbeat", action="store_true", help="send no problems, but request it every minute"
     )
@@ -98,7 +104,11 @@ def _add_target(args: argparse.Namespace, context: Context) -> None:
     except NotUtf8 as error:
         raise UsageError(f"standard input: {error}") from None
     target = AlertTarget(
-        args.name, "", tuple(args.projects), omits_logs=args.no_logs, is_heartbeat=args.heartbeat
+        args.name,
+        projects=tuple(args.projects),
+        is_heartbeat=args.heartbeat,
+        includes_logs=args.logs,
+        omits_logs=not args.logs,  # all that an earlier scheduler reads
     )
     added = context.call(
         lambda client: client.set_alert_target(url, target, replace=args.replace)

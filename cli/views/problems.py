@@ -123,4 +123,5 @@ class AlertTargetsView:
 
 
 def _format_filter(target: AlertTarget) -> str:
-    return ", ".join(target.projects) or "the cluster"
+    scope = ", ".join(target.projects) or "the cluster"
+    return scope if target.omits_logs or target.is_heartbeat else f"{scope}, with logs"

@@ -53,11 +53,14 @@ class AlertTarget:
         name: The target's name.
         service_name: The kind of its URL, such as "Slack".
         projects: The target gets only the problems of these projects; empty: all problems.
-        omits_logs: The target's messages have no log lines.
+        omits_logs: The opposite of `includes_logs` in a response. In a request, it overrides that
+            field.
         is_heartbeat: The target gets no problems, but a request every minute while the cluster has
             a leader.
         sent_unix_s: When the target last accepted a message; 0: not known.
         problem: Why the last attempt failed; empty: it did not.
+        includes_logs: The target's messages have log lines, causes that may quote them, and what a
+            deployment changed.
     """
 
     name: str = ""
@@ -67,6 +70,7 @@ class AlertTarget:
     is_heartbeat: bool = False
     sent_unix_s: float = 0.0
     problem: str = ""
+    includes_logs: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -15314,18 +15314,21 @@ class AlertTarget(_message.Message):
     IS_HEARTBEAT_FIELD_NUMBER: _builtins.int
     SENT_UNIX_S_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    INCLUDES_LOGS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The target's name."""
     service_name: _builtins.str
     """The kind of its URL, such as "Slack"."""
     omits_logs: _builtins.bool
-    """The target's messages have no log lines."""
+    """The opposite of `includes_logs` in a response. In a request, it overrides that field."""
     is_heartbeat: _builtins.bool
     """The target gets no problems, but a request every minute while the cluster has a leader."""
     sent_unix_s: _builtins.float
     """When the target last accepted a message; 0: not known."""
     problem: _builtins.str
     """Why the last attempt failed; empty: it did not."""
+    includes_logs: _builtins.bool
+    """The target's messages have log lines, causes that may quote them, and what a deployment changed."""
     @_builtins.property
     def projects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The target gets only the problems of these projects; empty: all problems."""
@@ -15340,10 +15343,11 @@ class AlertTarget(_message.Message):
         is_heartbeat: _builtins.bool = ...,
         sent_unix_s: _builtins.float = ...,
         problem: _builtins.str = ...,
+        includes_logs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_heartbeat", b"is_heartbeat", "name", b"name", "omits_logs", b"omits_logs", "problem", b"problem", "projects", b"projects", "sent_unix_s", b"sent_unix_s", "service_name", b"service_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["includes_logs", b"includes_logs", "is_heartbeat", b"is_heartbeat", "name", b"name", "omits_logs", b"omits_logs", "problem", b"problem", "projects", b"projects", "sent_unix_s", b"sent_unix_s", "service_name", b"service_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

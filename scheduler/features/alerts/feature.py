@@ -137,7 +137,8 @@ class AlertService(Handlers):
     @Rpc("ListAlertTargets", Right.INSPECT, Routing.PREFER_LEADER)
     async def _list_targets(self, _: cluster_pb2.ListAlertTargetsRequest) -> HandlerResult:
         state, loop = self._states.current(), self._loop
-        targets = [record.target for _, record in sorted(state.snapshot.alert_targets.items())]
+        records = sorted(state.snapshot.alert_targets.items())
+        targets = [_align_log_options(record.target) for _, record in records]
         reply = ListAlertTargetsResponse(
             targets=tuple(map(loop.alerts.describe, targets) if loop else targets),
             silences=tuple(routing.list_silences(state.snapshot, state.now_unix_s)),
@@ -151,6 +152,7 @@ class AlertService(Handlers):
         drafts.check_url(request.url)
         service_name = await identify_service(request.url, is_heartbeat=given.is_heartbeat)
         target = replace(given, service_name=service_name, sent_unix_s=0.0, problem="")
+        target = _align_log_options(target)
 
         def seal(named: AlertTarget) -> AlertTargetRecord:
             record = AlertTargetRecord(named, request.url.encode())
@@ -192,6 +194,12 @@ class AlertService(Handlers):
             error.message = f"{request.name} did not accept the test: {error.message}"
             raise
         return HandlerResult(TestAlertTargetResponse(), state)
+
+
+def _align_log_options(target: AlertTarget) -> AlertTarget:
+    """Make both options agree, since earlier leaders and clients read only `omits_logs`."""
+    includes_logs = target.includes_logs and not target.omits_logs
+    return replace(target, includes_logs=includes_logs, omits_logs=not includes_logs)
 
 
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:

@@ -20,7 +20,10 @@ from dray.scheduler.features.alerts.core.chat import defuse_markup
 from dray.scheduler.features.alerts.core.messages import TEST_MESSAGE, build_message
 from dray.scheduler.features.alerts.sender import identify_service, send_message
 from dray.scheduler.features.projects.core import problems as services
+from dray.scheduler.store.core.alert_records import AlertTargetRecord
+from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import alert_target_key
+from dray.scheduler.store.interface import Put
 from dray.utils.backoff import Backoff
 from dray.views import AlertTarget, LogLine, LogLines, Problem, Verdict
 from dray.views.text import format_last_output
@@ -114,7 +117,7 @@ async def test_a_crash_loop_alert_survives_a_failing_target_and_leader_changes()
         await made.register(a_node(1))
         await root.apply_project(project_of(a_service(replicas=1)))
         await made.assign({1: [task]})
-        await root.set_alert_target(receiver.url)
+        await root.set_alert_target(receiver.url, AlertTarget(includes_logs=True))
         made.report(looping)
         made.lead()
         receiver.status = 503
@@ -162,23 +165,38 @@ async def test_a_problem_whose_symptom_is_gone_is_listed_as_no_longer_seen(monke
     assert (after.next_step, after.ended_unix_s) == ("", 0)
 
 
-async def test_alerts_to_a_target_that_omits_logs_quote_no_container_output():
-    """A task's reason quotes its last line."""
+async def test_a_target_that_an_earlier_release_stored_gets_no_container_output():
+    """A task's reason quotes its last line, and so does the stored problem that ends."""
     task = a_task(1, a_slot(1))
-    failed = replace(running(task), state=AttemptState.FAILED, reason="exit code 1: password=x")
+    failed = replace(running(task), state=AttemptState.FAILED, exit_code=3, reason="no table")
     async with receiving() as receiver, cluster() as made, made.client() as root:
         await made.register(a_node(1))
         await root.apply_project(project_of(a_service(replicas=1)))
         await made.assign({1: [task]})
-        await root.set_alert_target(receiver.url, AlertTarget(omits_logs=True))
+        record = AlertTargetRecord(AlertTarget("old", "Webhook"), receiver.url.encode())
+        await made.write(Put(alert_target_key("old"), encode(record)))
+        assert (await root.list_alert_targets()).targets[0].omits_logs
         made.report(replace(failed, restarts=3, short_runs_s=(1.0,) * 3, next_attempt_unix_s=1.0))
         made.lead()
         async with run_in_background(made.first.alerts.run(FENCE)):
-            message = await receiver.next_accepted()
-            assert "password=x" in (await root.list_problems()).problems[0].message
-    assert "shop/web keeps crashing" in message["text"]
-    assert "crashing: it keeps crashing: " not in message["text"]
-    assert "password" not in json.dumps(message)
+            firing = await receiver.next_accepted()
+            assert "no table" in (await root.list_problems()).problems[0].message
+            made.report(running(task))
+            made.lead()
+            resolved = await receiver.next_accepted()
+    assert firing["text"].startswith("shop/web keeps crashing\nCause: exit code 3\n")
+    assert resolved["status"] == "resolved"
+    assert "no table" not in json.dumps([firing, resolved])
+
+
+@pytest.mark.parametrize(("flags", "has_logs"), [((), False), (("--logs",), True)])
+async def test_a_target_is_stored_so_that_an_earlier_leader_obeys_it(flags, has_logs):
+    """That one sends logs unless `omits_logs` is set."""
+    async with cluster() as made:
+        command = ("alert", "add", "--heartbeat", "http://127.0.0.1:1/", *flags)
+        assert (await run_command(made, *command))[0] == 0
+        (record,) = made.first.mirror.snapshot.alert_targets.values()
+    assert (record.target.includes_logs, record.target.omits_logs) == (has_logs, not has_logs)
 
 
 async def test_dray_doctor_exits_1_and_lists_an_open_crash_loop_problem(monkeypatch):

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import datetime
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from typing import Final
 from urllib.parse import urlencode
 
 from dray.cluster.problem_groups import ProblemGroup, describe_sites, group_problems
-from dray.cluster.problem_kinds import ProblemKind
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.units import format_duration
 from dray.utils.secret_text import hide_secrets
@@ -43,16 +42,6 @@ TEST_MESSAGE: Final = Message("test", "dray: test", "This is a test of the clust
 def sort_problems(problems: Sequence[Problem]) -> list[Problem]:
     """Return lasting problems first, and among them the nodes', which are often the cause."""
     return sorted(problems, key=lambda p: (bool(p.ended_unix_s), not p.node, bool(p.project)))
-
-
-def omit_output(problem: Problem) -> Problem:
-    """Return a service's problem without what may quote its output or its settings."""
-    if not problem.service or problem.kind == ProblemKind.CERTIFICATE:
-        return problem
-    change = problem.change and replace(problem.change, differences=(), omitted=0)
-    if change and change.commit:
-        change = replace(change, commit=replace(change.commit, subject=""))
-    return replace(problem, message=problem.message.partition(": ")[0], cause="", change=change)
 
 
 def build_message(

@@ -33,7 +33,8 @@ from dray.model import (
     TaskPorts,
     TaskUsage,
 )
-from dray.scheduler.features.alerts.core.messages import build_message, omit_output
+from dray.scheduler.features.alerts.core.disclosure import omit_output
+from dray.scheduler.features.alerts.core.messages import build_message
 from dray.scheduler.features.alerts.core.tracking import ProblemTracker
 from dray.scheduler.features.alerts.loop import list_symptoms
 from dray.scheduler.planning import reasons

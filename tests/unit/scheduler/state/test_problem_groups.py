@@ -39,11 +39,11 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.diagnosis import diagnose
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.state.core.symptoms import Symptom
-from dray.scheduler.store.core.alert_records import ProblemLog
+from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import LostWrites, VolumeReplication
-from dray.views import EtcdStatus, GetStatusResponse, Problem, RolloutState, Verdict
+from dray.views import AlertTarget, EtcdStatus, GetStatusResponse, Problem, RolloutState, Verdict
 from tests.support.builders import (
     a_key,
     a_node,
@@ -198,7 +198,7 @@ def test_alerts_group_late_consequences_and_ends_below_their_cause():
     state, tracker, log = build_shop(CRASHED, condition=DOWN), ProblemTracker(), ProblemLog()
     dispatcher = AlertDispatcher(SimpleNamespace(clock=None), None)
     dispatcher.symptoms = list_symptoms(FEATURES, state, ETCD)
-    delivery = SimpleNamespace(cause_by_key={})
+    delivery = SimpleNamespace(cause_by_key={}, record=AlertTargetRecord(AlertTarget()))
 
     def write(news, known=()):
         problems, causes = dispatcher._diagnose(state, delivery, news, known)
