@@ -7,6 +7,7 @@ import contextlib
 import os
 import shutil
 import signal
+import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -36,17 +37,21 @@ class Command:
         argv: The result of `find_program`, and the arguments.
         environment: Its whole environment.
         directory: Its working directory.
-        stdin: A file that it reads from the current position.
+        stdin: A file that it reads from the current position, or a socket.
         collects_output: Keep standard output in `Output.data` instead of parsing its lines.
         on_written: Called at each poll with the number of bytes that it has written to files.
+        stdout: Gets its standard output instead of `Output`.
+        held: A socket that it inherits, and so keeps open.
     """
 
     argv: Sequence[str]
     environment: Mapping[str, str]
     directory: str = "/"
-    stdin: IO[bytes] | None = None
+    stdin: IO[bytes] | socket.socket | None = None
     collects_output: bool = False
     on_written: Callable[[int], None] | None = None
+    stdout: socket.socket | None = None
+    held: socket.socket | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,11 +79,14 @@ async def run_command(command: Command, output: Output) -> int | None:
     transport, child = await asyncio.get_running_loop().subprocess_exec(
         lambda: _Child(output, collects_output=command.collects_output),
         *command.argv,
-        stdin=command.stdin or asyncio.subprocess.DEVNULL,
+        stdin=command.stdin.fileno() if command.stdin else asyncio.subprocess.DEVNULL,
+        stdout=command.stdout.fileno() if command.stdout else asyncio.subprocess.PIPE,
+        pass_fds=(command.held.fileno(),) if command.held else (),
         env=command.environment,
         cwd=command.directory,
         start_new_session=True,  # with a terminal, restic would hand it over to ssh
     )
+    child.has_started_work |= command.stdout is not None  # it may wait for its reader
     try:
         await _watch(transport.get_pid(), child, command, output)
     finally:

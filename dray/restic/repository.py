@@ -15,7 +15,7 @@ import os
 import re
 import secrets
 import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from pathlib import Path
 from typing import IO, Any, Final
 
@@ -26,7 +26,9 @@ from dray.restic.location import LocationKind
 from dray.restic.output import Output, Progress
 from dray.restic.runner import Call, Runner
 from dray.restic.snapshots import SNAPSHOT_ID_PATTERN, BackupSummary, Snapshot
+from dray.restic.streams import read_output, run_with_input
 from dray.utils import strict_path
+from dray.utils.chunks import prepend_chunk
 
 # Both are stored in repositories.
 _RUN_TAG_PREFIX: Final = "dray-run="
@@ -111,20 +113,23 @@ class Repository:
         host: str,
         unix_s: float,
     ) -> BackupSummary:
-        """Back up a stream as a snapshot with one file.
+        """Back up a stream as a snapshot with one file; there is none if the stream fails."""
+        # Before restic starts: the source may need minutes, and restic would seem stalled.
+        while (first := await anext(chunks, None)) == b"":
+            continue
+        if first is None:
+            raise InvalidRequest(f"{name} is empty, so there is nothing to back up")
+        return await run_with_input(
+            lambda call: self._save_snapshot(call, tags, host, unix_s),
+            Call(("--stdin", f"--stdin-filename={name}")),
+            prepend_chunk(first, chunks),
+        )
 
-        It is first written to an unnamed file in the work directory: restic would take the end of
-        a pipe for the end of the data, even if this process had crashed.
-        """
-        async with self._open_spool() as spool:
-            size_bytes = 0
-            async for chunk in chunks:
-                await self._runner.call_file_system(_write_fully, spool, chunk)
-                size_bytes += len(chunk)
-            if not size_bytes:
-                raise InvalidRequest(f"{name} is empty, so there is nothing to back up")
-            call = Call(("--stdin", f"--stdin-filename={name}"), stdin=spool)
-            return await self._save_snapshot(call, tags, host, unix_s)
+    def read_stream(self, snapshot_id: str, name: str) -> AsyncGenerator[bytes]:
+        """Yield the file of a snapshot that `back_up_stream` has made. Takes no lock."""
+        _check_snapshot_ids([snapshot_id])
+        call = Call(("--no-lock", "--quiet", "dump", snapshot_id, f"/{name}"))
+        return read_output(self._runner.run_once, call)
 
     async def list_snapshots(self, tags: Sequence[str]) -> list[Snapshot]:
         """Return the complete snapshots that have all the tags, oldest first. Takes no lock."""

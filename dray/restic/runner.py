@@ -44,7 +44,9 @@ class Call:
         password: Replaces the password of the repository's access.
         new_password: For `key add`.
         directory: The working directory.
-        stdin: A file to read from its start.
+        stdin: A file to read from its start, or a socket.
+        stdout: Gets standard output.
+        held: A socket that restic keeps open.
         collects_output: Keep standard output instead of parsing it as messages.
         on_progress: Receives the progress that restic reports.
         on_written: Receives the number of bytes that restic has written.
@@ -56,7 +58,9 @@ class Call:
     password: str | None = dataclasses.field(default=None, repr=False)
     new_password: str = dataclasses.field(default="", repr=False)
     directory: str = "/"
-    stdin: IO[bytes] | None = None
+    stdin: IO[bytes] | socket.socket | None = None
+    stdout: socket.socket | None = None
+    held: socket.socket | None = None
     collects_output: bool = False
     on_progress: Progress | None = None
     on_written: Callable[[int], None] | None = None
@@ -126,7 +130,8 @@ class Runner:
             if call.new_password:
                 path = await asyncio.to_thread(invocation.share_secret, call.new_password)
                 argv.append(f"--new-password-file={path}")
-            if call.stdin is not None:
+            # A retry can reuse a socket, since restic reads nothing before it has its lock.
+            if call.stdin is not None and not isinstance(call.stdin, socket.socket):
                 await asyncio.to_thread(call.stdin.seek, 0)
             command = Command(
                 argv,
@@ -135,6 +140,8 @@ class Runner:
                 call.stdin,
                 call.collects_output,
                 call.on_written,
+                call.stdout,
+                call.held,
             )
             status = await self._execute(command, output)
             if status != 0 and invocation.ssh_log:

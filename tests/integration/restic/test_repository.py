@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from dray.errors import DrayError
 from dray.restic import output, process, runner
 from dray.utils.pidfd import open_process
 from tests.support.servers.restic import (
@@ -158,6 +159,38 @@ def test_a_stream_is_saved_only_if_it_is_complete(tmp_path, repository):
     assert list_ids(repository) == [snapshot_id]
     restored = run(restore(repository, snapshot_id, tmp_path / "out"))
     assert (restored.name, restored.read_bytes()) == ("cluster.backup", b"first second")
+
+
+def test_a_large_stream_returns_unchanged_and_a_failed_read_is_no_end(repository):
+    """It exceeds the sockets' buffers, and passes through no file."""
+    pieces = [os.urandom(2**20) for _ in range(3)]
+
+    async def produce():
+        for piece in pieces:
+            yield piece
+
+    async def read(name):
+        return b"".join([chunk async for chunk in repository.read_stream(snapshot_id, name)])
+
+    options = {"tags": TAGS, "host": "host1", "unix_s": 1.7e9}
+    snapshot_id = run(repository.back_up_stream(produce(), "image.tar", **options)).snapshot_id
+    assert run(read("image.tar")) == b"".join(pieces)
+    with pytest.raises(DrayError):
+        run(read("other.tar"))
+
+
+def test_a_stream_does_not_end_when_its_sender_is_gone(tmp_path, monkeypatch, repository):
+    """After a crash, restic would otherwise save the beginning as a complete backup."""
+    record = f"readlink /proc/$$/fd/* | grep socket | sort -u >{tmp_path}/sockets"
+    wrap_restic(
+        tmp_path, monkeypatch, f'case "$*" in *--stdin*) {record};; esac; exec $RESTIC "$@"'
+    )
+
+    async def produce():
+        yield b"data"
+
+    run(repository.back_up_stream(produce(), "file", tags=TAGS, host="host1", unix_s=1.7e9))
+    assert len((tmp_path / "sockets").read_text().split()) == 2  # it has both ends
 
 
 @pytest.mark.parametrize(("name", "is_locked"), [("file", False), ("directory", True)])
