@@ -6,6 +6,8 @@ import base64
 import datetime
 import hashlib
 import json
+import ssl
+from collections.abc import Iterable
 from typing import Final
 
 from cryptography import x509
@@ -24,6 +26,7 @@ from dray.errors import InvalidRequest
 from dray.scheduler.state.core.ingress.renewal import LOCAL_CERTIFICATE_VALIDITY_S
 
 _PEM_BEGIN_MARKER: Final = b"-----BEGIN "
+_CERTIFICATE_LABEL: Final = b"CERTIFICATE-----"
 _SUPPORTED_CURVES: Final = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
 _SUPPORTED_RSA_KEY_BITS: Final = range(2_048, 8_193)
 _CHAIN_LENGTH_MAX: Final = 10  # certificates; the chains share one message to the proxies
@@ -32,9 +35,11 @@ _ISSUED_CHAIN_BYTES_MAX: Final = 16_384  # 50 records must fit in one transactio
 _PARSE_ERRORS: Final = (
     ValueError,
     TypeError,
+    ssl.SSLError,
     UnsupportedAlgorithm,
     x509.DuplicateExtension,
     x509.ExtensionNotFound,
+    x509.InvalidVersion,
     x509.UnsupportedGeneralNameType,
 )
 # Apple's systems refuse a certificate that is valid for more than 825 days.
@@ -74,20 +79,38 @@ def parse_issued_chain(content: bytes, key: PrivateKey) -> bytes | None:
         ValueError: It is no chain, or too long.
     """
     try:
-        chain = x509.load_pem_x509_certificates(content)
-        is_for_key = chain[0].public_key() == key.public_key()
-    except (*_PARSE_ERRORS, x509.InvalidVersion) as error:
+        chain = _decode_certificates(content)
+        is_for_key = x509.load_der_x509_certificate(chain[0]).public_key() == key.public_key()
+    except (*_PARSE_ERRORS, IndexError) as error:
         raise ValueError("it did not send a valid certificate") from error
-    encoded = b"".join(part.public_bytes(serialization.Encoding.PEM) for part in chain)
+    encoded = _encode_certificates(chain)
     if len(encoded) > _ISSUED_CHAIN_BYTES_MAX:
         raise ValueError(f"its certificate chain has more than {_ISSUED_CHAIN_BYTES_MAX} bytes")
     return encoded if is_for_key else None
 
 
+def _decode_certificates(content: bytes) -> list[bytes]:
+    """Return the distinct certificates in a PEM file, as DER. Raises one of `_PARSE_ERRORS`.
+
+    OpenSSL checks their syntax. `cryptography` is too strict for a CA's certificates: it has
+    deprecated the serial number 0, which the roots of GoDaddy and Starfield have.
+    """
+    blocks = content.split(_PEM_BEGIN_MARKER + _CERTIFICATE_LABEL)[1:]
+    chain = list(dict.fromkeys(base64.b64decode(block.partition(b"-")[0]) for block in blocks))
+    parser = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    for certificate in chain:
+        parser.load_verify_locations(cadata=certificate)
+    return chain
+
+
+def _encode_certificates(chain: Iterable[bytes]) -> bytes:
+    return "".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode()
+
+
 def ari_certificate_id(chain: bytes) -> str:
     """Return the id of a certificate at its CA (RFC 9773, section 4.1); empty: it has none."""
     try:
-        leaf = x509.load_pem_x509_certificates(chain)[0]
+        leaf = x509.load_pem_x509_certificate(chain)
         extension = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier)
     except _PARSE_ERRORS:
         return ""
@@ -124,31 +147,36 @@ def parse_certificate_secret(content: bytes, host: str, now_unix_s: float) -> Ce
     """Parse and validate the certificate chain and key in a secret, in any order.
 
     Both are re-encoded. A single certificate that the proxies reject would block all the others.
+    They parse only the server's certificate, and send the rest of the chain as it is.
 
     Raises:
         InvalidRequest: One is missing, they do not match each other, or they do not cover the host.
     """
     parts = [_PEM_BEGIN_MARKER + part for part in content.split(_PEM_BEGIN_MARKER)[1:]]
-    chain = b"".join(part for part in parts if part.startswith(_PEM_BEGIN_MARKER + b"CERTIFICATE-"))
     keys = [part for part in parts if b"PRIVATE KEY-" in part.partition(b"\n")[0]]
-    if not chain or len(keys) != 1:
+    if _PEM_BEGIN_MARKER + _CERTIFICATE_LABEL not in content or len(keys) != 1:
         raise InvalidRequest("the secret must contain a certificate and its key, both as PEM")
     try:
-        leaf, *intermediates = x509.load_pem_x509_certificates(chain)
         key = serialization.load_pem_private_key(keys[0], None)
+        public_key = key.public_key().public_bytes(
+            serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
+        )
+        # The server's certificate, which contains the public key, must be sent first.
+        chain = sorted(_decode_certificates(content), key=lambda der: public_key not in der)
+        leaf = x509.load_der_x509_certificate(chain[0])
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         is_its_key = key.public_key() == leaf.public_key()
     except _PARSE_ERRORS as error:
         raise InvalidRequest(f"the secret cannot be read: {error}") from error
-    if not _is_supported_key(key) or any(
-        certificate.serial_number <= 0
-        or certificate.public_key_algorithm_oid == x509.PublicKeyAlgorithmOID.RSASSA_PSS
-        for certificate in (leaf, *intermediates)
+    if (
+        not _is_supported_key(key)
+        or leaf.serial_number <= 0
+        or leaf.public_key_algorithm_oid == x509.PublicKeyAlgorithmOID.RSASSA_PSS
     ):
         raise InvalidRequest("the secret has a key or certificate of a type that browsers reject")
     if not is_its_key:
         raise InvalidRequest("the key in the secret does not match the certificate")
-    if len(intermediates) >= _CHAIN_LENGTH_MAX:
+    if len(chain) > _CHAIN_LENGTH_MAX:
         raise InvalidRequest(f"the secret has more than {_CHAIN_LENGTH_MAX} certificates")
     dns_names = {name.lower() for name in names.get_values_for_type(x509.DNSName)}
     if host not in dns_names and f"*.{host.partition('.')[2]}" not in dns_names:
@@ -159,9 +187,7 @@ def parse_certificate_secret(content: bytes, host: str, now_unix_s: float) -> Ce
     key_bytes = key.private_bytes(
         pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    return b"".join(
-        certificate.public_bytes(pem) for certificate in (leaf, *intermediates)
-    ), key_bytes
+    return _encode_certificates(chain), key_bytes
 
 
 def _is_supported_key(key: object) -> bool:
@@ -182,7 +208,7 @@ def validity_period(chain: bytes) -> tuple[float, float]:
         InvalidRequest: The data is not a certificate.
     """
     try:
-        leaf = x509.load_pem_x509_certificates(chain)[0]
+        leaf = x509.load_pem_x509_certificate(chain)
     except ValueError as error:
         raise InvalidRequest("the CA did not send a valid certificate") from error
     return leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()

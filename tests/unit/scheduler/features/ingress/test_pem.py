@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 from typing import Any
 
+import certifi
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from josepy.json_util import encode_b64jose
@@ -15,7 +17,9 @@ from dray.errors import InvalidRequest
 from dray.scheduler.features.ingress.pem import (
     issue_local_certificate,
     jwk_thumbprint,
+    load_private_key,
     parse_certificate_secret,
+    parse_issued_chain,
     validity_period,
 )
 
@@ -60,7 +64,8 @@ def test_stray_text_is_stripped_and_unusual_curves_or_long_chains_are_refused() 
     certificate = authority.issue_host_certificate(
         unusual.public_key(), "a.example.com", NOW_S, valid_s=60.0
     )
-    for content in (certificate + private_key_to_pem(unusual), chain + authority.pem * 10 + key):
+    others = b"".join(CertificateAuthority.new(NOW_S).pem for _ in range(10))
+    for content in (certificate + private_key_to_pem(unusual), chain + others + key):
         with pytest.raises(InvalidRequest):
             parse_certificate_secret(content, "a.example.com", NOW_S)
 
@@ -80,3 +85,34 @@ def test_an_rsa_pss_certificate_is_refused() -> None:
     content = ssl.DER_cert_to_PEM_cert(der).encode() + private_key_to_pem(key)
     with pytest.raises(InvalidRequest, match="of a type that browsers reject"):
         parse_certificate_secret(content, "a.test", NOW_S)
+
+
+def test_a_bundle_may_end_in_any_root_that_browsers_trust() -> None:
+    """Some have the serial number 0, such as GoDaddy's."""
+    chain, key = issue_local_certificate(CertificateAuthority.new(NOW_S), "a.test", NOW_S)
+    roots = re.findall(
+        rb"(?s)-----BEGIN .*?-----END CERTIFICATE-----\n", certifi.contents().encode()
+    )
+    version_and_serial_0 = bytes.fromhex("a003020102020100")
+    assert any(version_and_serial_0 in ssl.PEM_cert_to_DER_cert(root.decode()) for root in roots)
+    for root in roots:
+        assert parse_certificate_secret(chain + root + key, "a.test", NOW_S) == (chain + root, key)
+        assert validity_period(chain + root) == validity_period(chain)
+        assert parse_issued_chain(chain + root, load_private_key(key)) == chain + root
+
+
+def test_a_bundle_is_accepted_however_its_files_were_joined_but_not_if_it_is_damaged() -> None:
+    """The CA's file may come first, repeat a certificate, or lack its last line break."""
+    authority = CertificateAuthority.new(NOW_S)
+    chain, key = issue_local_certificate(authority, "a.test", NOW_S)
+    for content in (
+        authority.pem + chain + key,
+        chain + chain + authority.pem + key,
+        chain.strip() + authority.pem.strip() + key,
+        b"\xef\xbb\xbf" + (chain + authority.pem + key).replace(b"\n", b"\r\n"),
+    ):
+        assert parse_certificate_secret(content, "a.test", NOW_S) == (chain + authority.pem, key)
+    lines = authority.pem.splitlines(keepends=True)
+    for damaged in (lines[:2] + lines[3:], lines[:3], [lines[0], lines[-1]]):
+        with pytest.raises(InvalidRequest, match="cannot be read"):
+            parse_certificate_secret(chain + b"".join(damaged) + key, "a.test", NOW_S)
