@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import ssl
 from collections.abc import Callable
 from http.client import HTTPException  # noqa: TID251 - urllib's errors
 from pathlib import Path
@@ -16,6 +15,7 @@ import certifi
 from dray import __version__
 from dray.cluster.upgrade_rules import BUNDLE_BYTES_MAX
 from dray.errors import Unavailable
+from dray.utils.outgoing_tls import create_client_context
 
 TIMEOUT_S: Final = 30.0  # of each socket operation
 ATTEMPTS: Final = 3
@@ -63,9 +63,8 @@ def _download(url: str, target: Path, report: Callable[[str], None]) -> str:
     if parts.username:
         user, password = parse.unquote(parts.username), parse.unquote(parts.password or "")
         passwords.add_password(None, url, user, password)
-    tls = ssl.create_default_context()
+    tls = create_client_context()
     tls.load_verify_locations(certifi.where())  # python.org's build for macOS has no CAs
-    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python's default refuses many private CAs
     handlers = (request.HTTPSHandler(context=tls), request.HTTPBasicAuthHandler(passwords))
     opener = request.build_opener(*handlers)
     opener.addheaders = [("User-Agent", f"dray/{__version__}")]

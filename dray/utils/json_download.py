@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import ssl
 from collections.abc import Mapping
 from http.client import OK, HTTPException  # noqa: TID251 - urllib's errors
 from typing import Any, Final
@@ -12,6 +11,7 @@ from urllib import request  # noqa: TID251 - it supports the environment's proxy
 from dray import __version__
 from dray.clock import SystemClock
 from dray.errors import Unavailable
+from dray.utils.outgoing_tls import create_client_context
 
 _BODY_BYTES_MAX: Final = 262_144
 
@@ -60,8 +60,7 @@ def fetch_redirect(url: str, *, timeout_s: float, ca: bytes = b"") -> str:
 
 
 def _build_opener(headers: Mapping[str, str], ca: bytes) -> request.OpenerDirector:
-    tls = ssl.create_default_context(cadata=ca.decode("ascii", "ignore") or None)
-    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python's default refuses many private CAs
+    tls = create_client_context(ca.decode("ascii", "ignore"))
     opener = request.OpenerDirector()  # `build_opener` would add redirects and `file:`
     opener.addheaders = [("User-Agent", f"dray/{__version__}"), *headers.items()]
     for handler in (

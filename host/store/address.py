@@ -203,7 +203,8 @@ async def _fetch_peer_urls_by_member(layout: HostLayout, address: str) -> dict[s
         Unavailable: It does not respond yet.
     """
     files = layout.etcd_tls_files
-    context = await asyncio.to_thread(ssl.create_default_context, cafile=str(files.ca))
+    create_context = ssl.create_default_context  # noqa: TID251 - the cluster's own CA is strict
+    context = await asyncio.to_thread(create_context, cafile=str(files.ca))
     await asyncio.to_thread(context.load_cert_chain, files.cert, files.key)
     headers = [("Host", str(HostPort(address, PEER_PORT)))]
     try:

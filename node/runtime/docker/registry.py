@@ -27,6 +27,7 @@ from dray.node.runtime.docker.client import EngineClient
 from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredentials
 from dray.utils.http_client import HttpError, connect, send_request
+from dray.utils.outgoing_tls import create_client_context
 
 RESOLVE_TIMEOUT_S: Final = 5.0  # leaves the engine time to try in its turn
 LAYERS_TIMEOUT_S: Final = 10.0
@@ -174,11 +175,11 @@ async def _is_secure(config: EngineJson, host: str) -> bool:
 
 def _build_tls_context(directory: Path, is_secure: bool) -> ssl.SSLContext:
     """Return a context with the CAs and the client certificate in a registry's directory."""
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if not is_secure:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
         return tls
-    tls.load_default_certs()
+    tls = create_client_context()
     for path in directory.glob("*.crt"):
         tls.load_verify_locations(path)
     for path in sorted(directory.glob("*.cert"))[:1]:

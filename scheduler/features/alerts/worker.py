@@ -22,6 +22,7 @@ import requests  # noqa: TID251 - Apprise is built on it
 
 from dray import __version__
 from dray.scheduler.features.alerts.core.chat import defuse_markup, summarise_problems
+from dray.utils.outgoing_tls import configure_libraries
 
 REQUEST_TIMEOUT_S: Final = 10.0
 _TITLE_MARKUP_CHARS_MAX: Final = 20
@@ -35,6 +36,7 @@ _PLAIN_SERVICES: Final = frozenset({_MAIL, "JSON", "XML", "Form", "ntfy"})  # no
 def main() -> None:
     """Serve one request."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # a dump would hold the URL
+    configure_libraries()
     request = json.load(sys.stdin)
     service_name, error = _serve(request["url"], request["message"], request["service_name"])
     for part in _SECRET_PART.findall(request["url"].partition("://")[2]):

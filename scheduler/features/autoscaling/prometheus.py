@@ -22,6 +22,7 @@ from dray.scheduler.planning.scaling.metric_values import (
 )
 from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.utils.http_client import Transport, connect, send_request
+from dray.utils.outgoing_tls import create_client_context
 from dray.views import PortTarget, TaskTarget
 
 ServingTaskLookup = Callable[[str], AssignedTask | None]
@@ -89,7 +90,7 @@ async def _as_bytes(output: AsyncIterator[object]) -> AsyncGenerator[bytes]:
 @cache
 def _default_tls_context() -> ssl.SSLContext:
     """Return a TLS context with the system's CAs; cached, since loading them takes about 20 ms."""
-    return ssl.create_default_context()
+    return create_client_context()
 
 
 async def _send_query(url: SplitResult, query: str, transport: Transport) -> MetricValue:

@@ -24,6 +24,7 @@ from dray.clock import Clock
 from dray.cluster.ingress import Acme
 from dray.scheduler.features.ingress.core.errors import CaError
 from dray.scheduler.features.ingress.threads import run_in_own_thread
+from dray.utils.outgoing_tls import create_client_context
 
 REQUEST_TIMEOUT_S: Final = 45  # some CAs sign the certificate before they respond to a finalize
 RETRY_DELAYS_S: Final = (1.0, 2.0, 4.0)
@@ -148,8 +149,7 @@ class AcmeSession:
             raise self._convert_error(error) from error
 
     def _request_directory(self) -> requests.Response:
-        if self.acme.authority:
-            self._network.session.mount("https://", _CustomCaAdapter(self.acme.authority))
+        self._network.session.mount("https://", _TlsAdapter(self.acme.authority))
         return self._network.get(self.acme.url)
 
     def _remember_response(self, response: requests.Response, **_: Any) -> None:
@@ -224,14 +224,16 @@ def _parse_directory(response: requests.Response) -> messages.Directory:
     return messages.Directory.from_json(fields)
 
 
-class _CustomCaAdapter(HTTPAdapter):
-    """An HTTPS adapter that trusts a given CA certificate (PEM)."""
+class _TlsAdapter(HTTPAdapter):
+    """An HTTPS adapter that trusts a given CA certificate (PEM), or else the system's."""
 
-    def __init__(self, authority: str) -> None:
-        self._ca_pem = authority
+    def __init__(self, ca_pem: str) -> None:
+        self._context = create_client_context(ca_pem)
+        # Only a private CA may name the host in the common name alone.
+        self._context.hostname_checks_common_name = bool(ca_pem)
         super().__init__()
 
-    def init_poolmanager(self, *args: Any, **options: Any) -> None:
-        """Make the connections' pool; called by `HTTPAdapter`."""
-        context = ssl.create_default_context(cadata=self._ca_pem)
-        super().init_poolmanager(*args, **options, ssl_context=context)
+    def build_connection_pool_key_attributes(self, *args: Any, **options: Any) -> tuple[Any, Any]:
+        """Return the settings of a connection, also through a proxy; called by `HTTPAdapter`."""
+        host, pool = super().build_connection_pool_key_attributes(*args, **options)
+        return host, {**pool, "ssl_context": self._context}

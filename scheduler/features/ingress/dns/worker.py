@@ -25,6 +25,7 @@ from dray.scheduler.features.ingress.dns.core.record_sets import (
     plan_addresses,
 )
 from dray.scheduler.features.ingress.dns.providers.interface import Provider
+from dray.utils.outgoing_tls import configure_libraries
 
 ERROR_CHARS_MAX: Final = 300
 # Each change at Hetzner is an action of several seconds, and a failover would wait for their sum.
@@ -36,6 +37,7 @@ _PARALLEL_JOBS_MAX: Final = 10  # as many connections as `requests` keeps
 def main() -> None:
     """Serve one request."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # a dump would hold the credentials
+    configure_libraries()
     for outcome in _serve(json.load(sys.stdin)):
         print(json.dumps(asdict(outcome)), flush=True)
 
