@@ -46,6 +46,13 @@ ACME_URL: Final = "https://acme-v02.api.letsencrypt.org/directory"
 EAB_SECRET: Final = "acme-eab-key"  # noqa: S105 - the name of a secret
 """The project's secret with the key of the external account binding; no container mounts it."""
 
+PROXY_ONLY_HEADERS: Final = (
+    *("Cf-Connecting-Ip", "Client-Ip", "Fastly-Client-Ip", "True-Client-Ip", "X-Client-Ip"),
+    *("X-Cluster-Client-Ip", "X-Forwarded-Port", "X-Forwarded-Prefix", "X-Forwarded-Scheme"),
+    *("X-Forwarded-Server", "X-Forwarded-Ssl"),
+)
+"""Frameworks believe these about the client or the URL, so only trusted proxies may send them."""
+
 _ACCESS_LOG_LABEL: Final = "access-log"
 # Suffixes for which no public CA issues certificates (RFC 2606, 6761, 6762, 8375, and ICANN).
 _PRIVATE_DOMAIN_SUFFIXES: Final = (

@@ -18,6 +18,7 @@ from dray.cluster.ingress import (
     FALLBACK_IMAGE,
     IMAGE,
     PROXY,
+    PROXY_ONLY_HEADERS,
     Acme,
     ProxyOptions,
     proxy_options_of,
@@ -162,7 +163,10 @@ def _parse_header_name(text: str) -> str:
             f"--keep-headers: {text!r} is not a header name with an underscore or a dot",
             hint="write it like api_key; other headers are always kept",
         )
-    if hyphenated.startswith("x-forwarded-"):
+    if hyphenated.startswith("x-forwarded-") or hyphenated.title() in (
+        "X-Real-Ip",
+        *PROXY_ONLY_HEADERS,
+    ):
         raise UsageError(f"--keep-headers: with {text}, clients could forge {hyphenated}")
     return name
 

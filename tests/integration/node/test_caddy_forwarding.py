@@ -9,6 +9,7 @@ from typing import Final
 import pytest
 
 from dray.cli.views.access_log import AccessLogFormatter
+from dray.cluster.ingress import PROXY_ONLY_HEADERS
 from dray.node.features.ingress.core import caddy
 from dray.views import LogLine, RouteStatus
 from tests.integration.node.caddy_routes import (
@@ -64,6 +65,32 @@ async def test_forwarded_headers_are_honoured_only_from_a_trusted_proxy(
             "{env.HOME}": BALANCER,
         }.items():
             assert (await forward(BALANCER, f"X-Forwarded-For: {value}"))[0] == expected
+
+
+@pytest.mark.parametrize("trusted", [(), (f"{BALANCER}/32",)])
+async def test_a_client_cannot_claim_an_address_in_another_header(
+    caddy_program: str, tmp_path: Path, trusted: tuple[str, ...]
+) -> None:
+    """`X-Real-IP` is true and `Forwarded` is gone; only a trusted proxy may send the others."""
+    port = free_port()
+    config = behind_balancer(port, trusted_proxies=trusted)
+    forged = [f"{name}: forged" for name in ("x-real-ip", "Forwarded", *PROXY_ONLY_HEADERS)]
+    async with (
+        Replica(REPLICA, port) as replica,
+        run_proxy(caddy_program, config, tmp_path, [REPLICA]) as proxy,
+    ):
+        for url in ("http://b.test/", "https://a.test/app"):
+            for source in ("127.0.0.1", BALANCER):
+                for extra in ("X-Real-IP: again", "Connection: X-Real-IP"):
+                    headers = (*forged, extra, f"X-Forwarded-For: {CLIENT}")
+                    proxy_port = proxy.ports[url.partition(":")[0]]
+                    response = await send_request(proxy_port, url, *headers, source=source)
+                    assert response.status == 200
+                    received = replica.requests[-1].headers
+                    is_trusted = bool(trusted) and source == BALANCER
+                    assert received["x-real-ip"] == (CLIENT if is_trusted else source)
+                    passed = {name.title() for name, text in received.items() if text == "forged"}
+                    assert passed == (set(PROXY_ONLY_HEADERS) if is_trusted else set())
 
 
 @pytest.mark.parametrize("shared_from", [1, 100])

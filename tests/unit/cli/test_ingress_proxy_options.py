@@ -59,6 +59,7 @@ def test_proxy_option_lists_are_normalized() -> None:
         ("--keep-headers", "api-key", "not a header name"),
         ("--keep-headers", "x_*", "not a header name"),
         ("--keep-headers", "X_Forwarded_For", "could forge"),
+        ("--keep-headers", "X_Real_IP", "could forge"),
     ],
     ids=lambda text: text[:20],
 )

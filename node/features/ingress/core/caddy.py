@@ -36,12 +36,14 @@ from dray.node.features.ingress.core.restrictions import (
 from dray.node.features.ingress.core.unavailable import build_unavailable_handler
 from dray.node.features.ingress.core.upstreams import (
     CLIENT_SCHEME,
+    DIRECT_HEADERS,
     FORWARDED_HEADERS,
     MATCH_CLIENT_USES_HTTPS,
     Json,
     ProxySettings,
     Upstream,
     build_client_routes,
+    build_forgery_routes,
     build_proxy_handler,
     build_server_options,
     format_dns_name,
@@ -80,7 +82,7 @@ def build_caddy_config(
             across reloads, and find the client behind a chain of trusted proxies.
     """
     refresh_ms = min(max(DNS_REFRESH_MIN_MS, len(config.targets)), DNS_REFRESH_MAX_MS)
-    request_headers = FORWARDED_HEADERS if config.trusted_proxies else {}
+    request_headers = FORWARDED_HEADERS if config.trusted_proxies else DIRECT_HEADERS
     proxy = ProxySettings(
         resolver,
         refresh_ms,
@@ -90,7 +92,8 @@ def build_caddy_config(
         config.kept_headers,
         collect_identity_headers(config.targets),
     )
-    client_routes = build_client_routes(config.trusted_proxies, is_recent=is_recent)
+    client_routes = build_forgery_routes(config.trusted_proxies)
+    client_routes += build_client_routes(config.trusted_proxies, is_recent=is_recent)
     client_routes += build_visitor_routes(config)
     # Caddy must not obtain certificates itself.
     common: Json = {"automatic_https": {"disable": True}, "logs": {}}

@@ -21,6 +21,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
+from dray.cluster.ingress import PROXY_ONLY_HEADERS
 from dray.cluster.node_messages import IngressConfig
 from dray.model import ServiceKey
 from dray.names import dns_label
@@ -56,10 +57,13 @@ CLIENT_SCHEME: Final = "{http.vars.scheme}"
 MATCH_CLIENT_USES_HTTPS: Final[Json] = {"vars": {"scheme": ["https"]}}
 FORWARDED_HEADERS: Final[Mapping[str, str]] = {
     "X-Forwarded-For": "{http.vars.client}",
+    "X-Real-Ip": "{http.vars.client}",
     "X-Forwarded-Proto": CLIENT_SCHEME,
     # Balancers pass a client's X-Forwarded-Host on unchanged; routing needs the right Host anyway.
     "X-Forwarded-Host": "{http.request.hostport}",
 }
+DIRECT_HEADERS: Final[Mapping[str, str]] = {"X-Real-Ip": "{http.request.remote.host}"}
+"""Without trusted proxies, Caddy itself sets the other three."""
 PROXY_HEADER_TIMEOUT_S: Final = 5
 
 # The last item of a list: IPv4 or bracketed IPv6, either with an optional port, or bare IPv6.
@@ -221,9 +225,8 @@ def _build_reverse_proxy(upstream: Upstream, settings: ProxySettings, *, keep_al
     if upstream.socket_path:
         del handler["dynamic_upstreams"]
         handler["upstreams"] = [{"dial": f"unix/{upstream.socket_path}"}]
-    if settings.request_headers:
-        values = {name: [value] for name, value in settings.request_headers.items()}
-        handler["headers"] = {"request": {"set": values}}
+    values = {name: [value] for name, value in settings.request_headers.items()}
+    handler["headers"] = {"request": {"set": values}}
     if settings.keeps_streams_on_reload:
         handler["stream_close_delay"] = f"{STREAM_CLOSE_DELAY_H}h"
     return handler
@@ -260,6 +263,22 @@ def build_server_options(config: IngressConfig, *, has_tls: bool, is_recent: boo
         if names := [name for name in config.kept_headers if separator in name]:
             options[option] = names
     return options
+
+
+def build_forgery_routes(trusted_proxies: tuple[str, ...]) -> list[Json]:
+    """Return the routes that drop what a client claims about its own address and the site's URL.
+
+    Caddy overwrites only `X-Forwarded-For`, `-Proto` and `-Host`.
+    """
+
+    def drop(*names: str) -> Json:
+        return {"handle": [{"handler": "headers", "request": {"delete": [*names]}}]}
+
+    if not trusted_proxies:
+        return [drop("Forwarded", *PROXY_ONLY_HEADERS)]
+    is_untrusted = {"not": [{"remote_ip": {"ranges": [*trusted_proxies]}}]}
+    # Most balancers pass a client's `Forwarded` on unchanged.
+    return [drop("Forwarded"), {"match": [is_untrusted], **drop(*PROXY_ONLY_HEADERS)}]
 
 
 def build_client_routes(trusted_proxies: tuple[str, ...], *, is_recent: bool) -> list[Json]:

@@ -23,7 +23,11 @@ TOLD: Final = IngressConfig(
 
 
 def _servers(told: IngressConfig) -> Any:
-    return build_caddy_config(told, "/run/x", "10.0.0.1:53")["apps"]["http"]["servers"]
+    """Return the servers without their first route, which only drops forged headers."""
+    servers = build_caddy_config(told, "/run/x", "10.0.0.1:53")["apps"]["http"]["servers"]
+    for server in servers.values():
+        assert "Forwarded" in server["routes"].pop(0)["handle"][0]["request"]["delete"]
+    return servers
 
 
 def test_the_most_specific_route_is_tried_first() -> None:

@@ -27,7 +27,7 @@ CONFIG = IngressConfig(
 def test_the_dashboard_host_proxies_to_its_unix_socket_and_http_redirects():
     """On port 80 it redirects, ahead of a project's wildcard."""
     servers = build_caddy_config(CONFIG, "/run/x", "10.0.0.1:53")["apps"]["http"]["servers"]
-    redirect, route = (servers[name]["routes"][0] for name in ("http", "https"))
+    redirect, route = (servers[name]["routes"][1] for name in ("http", "https"))
     assert redirect["match"] == route["match"] == [{"host": ["dray.example.com"]}]
     assert redirect["handle"][0]["status_code"] == 308
     assert json.dumps(route).count('"upstreams": [{"dial": "unix//run/x/web.sock"}]') == 3
