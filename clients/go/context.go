@@ -51,12 +51,16 @@ func LoadContext(name string) (Config, error) {
 
 func readCurrentName(root string) (string, error) {
 	// With one of these the command line would use another cluster or user than the context's.
+	// An empty one counts: CI systems expand a missing secret to nothing.
 	for _, variable := range []string{"DRAY_HOST", "DRAY_TLS_CERT", "DRAY_DEPLOY_KEY"} {
-		if os.Getenv(variable) != "" {
+		if _, isSet := os.LookupEnv(variable); isSet {
 			return "", fmt.Errorf("%s is set, but this client only reads contexts; unset it", variable)
 		}
 	}
-	if name := os.Getenv("DRAY_CONTEXT"); name != "" {
+	if name, isSet := os.LookupEnv("DRAY_CONTEXT"); isSet {
+		if name == "" {
+			return "", errors.New("DRAY_CONTEXT is set, but empty; give it a value, or unset it")
+		}
 		return name, nil
 	}
 	content, err := os.ReadFile(filepath.Join(root, "context"))

@@ -44,6 +44,11 @@ _ENV_VARIABLE_BY_SETTING: Final[Mapping[str, str]] = {
     "tls_ca": "DRAY_TLS_CA",
 }
 _TLS_SETTING_NAMES: Final = ("tls_cert", "tls_key", "tls_ca")
+# The variables that choose the cluster or the login.
+_SELECTOR_VARIABLES: Final = (
+    *("DRAY_DEPLOY_KEY", "DRAY_CONTEXT", "DRAY_HOST", "DRAY_CONFIG"),
+    *(_ENV_VARIABLE_BY_SETTING[name] for name in _TLS_SETTING_NAMES),
+)
 # The current context is named in a separate file.
 _CONFIG_FILE_KEYS: Final = _ENV_VARIABLE_BY_SETTING.keys() - {"context"}
 
@@ -130,7 +135,9 @@ class ConnectionSettings:
         }
         from_file = _read_config_file(environ)
         saved = key_login = None
-        if environ.get("DRAY_DEPLOY_KEY") and "context" not in from_flags:
+        if empty := _find_empty_selector(from_flags, environ):
+            problem: UsageError | None = empty
+        elif environ.get("DRAY_DEPLOY_KEY") and "context" not in from_flags:
             key_login, problem = _load_deploy_key(environ)
         else:
             contexts = ContextStore(config_directory(environ))
@@ -173,6 +180,30 @@ class ConnectionSettings:
 def read_process_environment() -> dict[str, str]:
     """Return the current environment, for the interpolation of Compose files."""
     return dict(os.environ)  # noqa: TID251 - a settings module
+
+
+def _find_empty_selector(
+    from_flags: Mapping[str, tuple[Any, str]], environ: Mapping[str, str]
+) -> UsageError | None:
+    """Return an error if a flag or variable that would choose the cluster or the login is empty.
+
+    CI systems expand a missing secret to nothing. A saved login must not stand in for it.
+    """
+    if "context" in from_flags:
+        is_empty = not from_flags["context"][0]
+        return (
+            UsageError("--context is empty", hint="`dray context ls` lists them")
+            if is_empty
+            else None
+        )
+    if environ.get("DRAY_DEPLOY_KEY"):  # it names both
+        return None
+    for variable in _SELECTOR_VARIABLES:
+        is_overridden = variable == "DRAY_HOST" and "host" in from_flags
+        if environ.get(variable) == "" and not is_overridden:
+            hint = f"give it a value, or use a saved login: unset {variable}"
+            return UsageError(f"{variable} is set, but empty", hint=hint)
+    return None
 
 
 def _load_deploy_key(environ: Mapping[str, str]) -> tuple[KeyLogin | None, UsageError | None]:

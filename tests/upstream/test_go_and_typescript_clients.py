@@ -138,6 +138,8 @@ def test_the_examples_deploy_fail_over_and_report_failures(lab_factory, tmp_path
         examples = [Example(cluster, *item) for item in commands.items()]
         expect_failure(examples, 'there is no context "other"', DRAY_CONTEXT="other")
         expect_failure(examples, "DRAY_HOST is set", DRAY_HOST=cluster.all_api)
+        expect_failure(examples, "DRAY_DEPLOY_KEY is set", DRAY_DEPLOY_KEY="")
+        expect_failure(examples, "DRAY_CONTEXT is set, but empty", DRAY_CONTEXT="")
         deploy_across_failover(cluster, examples)
         for example in examples:
             cluster.dray("up", "-f", str(example.directory / "compose.yaml"))

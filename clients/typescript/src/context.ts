@@ -21,7 +21,7 @@ export interface Config {
 /** Reads a context; without a name, `$DRAY_CONTEXT` or else the current one. */
 export function loadContext(name?: string): Config {
   const root = join(process.env.XDG_CONFIG_HOME || join(homedir(), ".config"), "dray");
-  name ||= readCurrentName(root);
+  name ??= readCurrentName(root);
   const directory = join(root, "contexts", name);
   if (!NAME_PATTERN.test(name) || !existsSync(directory)) {
     throw new Error(`there is no context "${name}"; \`dray context ls\` lists them`);
@@ -38,10 +38,14 @@ export function loadContext(name?: string): Config {
 
 function readCurrentName(root: string): string {
   // With one of these the command line would use another cluster or user than the context's.
+  // An empty one counts: CI systems expand a missing secret to nothing.
   for (const variable of ["DRAY_HOST", "DRAY_TLS_CERT", "DRAY_DEPLOY_KEY"]) {
-    if (process.env[variable]) {
+    if (process.env[variable] !== undefined) {
       throw new Error(`${variable} is set, but this client only reads contexts; unset it`);
     }
+  }
+  if (process.env.DRAY_CONTEXT === "") {
+    throw new Error("DRAY_CONTEXT is set, but empty; give it a value, or unset it");
   }
   if (process.env.DRAY_CONTEXT) return process.env.DRAY_CONTEXT;
   const path = join(root, "context");

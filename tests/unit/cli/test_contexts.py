@@ -60,7 +60,6 @@ def _home(tmp_path: Path) -> dict[str, str]:
         ({"host": "192.0.2.9"}, {}, "", "192.0.2.9"),
         ({"context": "two"}, {"DRAY_HOST": "192.0.2.7"}, "two", "192.0.2.9"),
         ({"context": "two", "host": "192.0.2.7"}, {}, "two", "192.0.2.7"),
-        ({"context": ""}, {}, "", "127.0.0.1"),
     ],
 )
 def test_dray_context_selects_a_context_and_dray_host_bypasses_it(
@@ -284,3 +283,20 @@ def test_public_or_private_addresses_come_first_to_match_the_one_reached(reached
     )
     managers = list_managers(header, HostPort(reached, API_PORT))
     assert (managers[0].host, len(managers)) == (first, 2)
+
+
+@pytest.mark.parametrize(
+    "name", ["DEPLOY_KEY", "CONTEXT", "HOST", "CONFIG", "TLS_CERT", "TLS_KEY", "TLS_CA"]
+)
+def test_an_empty_variable_does_not_fall_back_to_a_saved_login(
+    home: dict[str, str], capsys: pytest.CaptureFixture[str], name: str
+) -> None:
+    """A pipeline's missing secret must not deploy with the runner's login; `--context` may."""
+    environment = home | {f"DRAY_{name}": ""}
+    settings = CliSettings.load({}, environment)
+    assert (settings.context, settings.tls_files) == (None, None)
+    for command in ("ps", "whoami"):
+        assert main([command], environment) == ExitCode.USAGE
+        assert f"DRAY_{name} is set, but empty" in capsys.readouterr().err
+    assert CliSettings.load({"context": "two"}, environment).context.name == "two"
+    assert "--context is empty" in str(CliSettings.load({"context": ""}, environment).problem)

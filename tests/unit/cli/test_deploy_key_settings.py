@@ -19,6 +19,7 @@ def test_dray_host_overrides_the_keys_addresses_and_the_context_flag_the_whole_k
     """`DRAY_HOST` replaces only its addresses, and `--context` all of it."""
     environment = {"HOME": str(tmp_path), "DRAY_DEPLOY_KEY": f" {KEY.text}\r\n"}
     assert CliSettings.load({}, environment).hosts == HOSTS
+    assert CliSettings.load({}, environment | {"DRAY_HOST": ""}).hosts == HOSTS  # as in the action
     moved = CliSettings.load({}, environment | {"DRAY_HOST": "dray.test:443"})
     assert (moved.hosts, moved.key_login.credential) == (HOSTS[2:], KEY)
     assert CliSettings.load({"context": "other"}, environment).key_login is None

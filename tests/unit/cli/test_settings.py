@@ -53,8 +53,9 @@ def test_flags_override_variables_and_variables_override_the_file(home: dict[str
 
 
 def test_an_empty_variable_counts_as_unset(home: dict[str, str]) -> None:
-    """`DRAY_HOST=` is the same as none."""
-    assert CliSettings.load({}, home | {"DRAY_HOST": "", "NO_COLOR": ""}).is_color
+    """Unless it chooses the cluster or the login."""
+    settings = CliSettings.load({}, home | {"DRAY_FORMAT": "", "NO_COLOR": ""})
+    assert (settings.is_color, settings.problem) == (True, None)
 
 
 def test_no_color_disables_colours(home: dict[str, str]) -> None:
