@@ -12,6 +12,7 @@ from dray.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from dray.deploy.files import FileSelection
+    from dray.model import Retention
 
 DEFAULT_WAIT_TIMEOUT: Final = "5m"
 WAIT_TIMEOUT_S_MAX: Final = 7 * 86_400.0  # for `--wait-timeout 0`, which has no limit in Compose
@@ -26,6 +27,16 @@ def parse_duration_s(text: str) -> float:
 
     try:
         return float(text) if text.isdecimal() else parse_duration(text)
+    except InvalidRequest as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+
+
+def parse_keep(text: str) -> Retention:
+    """Return the backups that an argument such as 7 or daily=14,monthly=12 keeps."""
+    from dray.data.retention import parse_retention
+
+    try:
+        return parse_retention(text)
     except InvalidRequest as error:
         raise argparse.ArgumentTypeError(str(error)) from error
 

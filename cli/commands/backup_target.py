@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import add_actions, add_format_flag
+from dray.cli.base.arguments import add_actions, add_format_flag, parse_keep
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.access.backup_credentials import add_target_flags, read_target_access
@@ -17,7 +17,7 @@ from dray.cli.workflows.access.secret_input import add_passphrase_flag, read_pas
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.views import BackupCredentials, BackupTargetSpec
+    from dray.views import Backup, BackupCredentials, BackupTargetSpec
 
 
 EXAMPLES = {
@@ -25,6 +25,7 @@ EXAMPLES = {
     "dray backup-target add nas node://host3/srv/backups": "store backups on another node",
     "dray backup-target ls": "show the targets and the last cluster backup",
     "dray backup-target save-state offsite": "back up the cluster's state now",
+    "dray backup-target rm-backup offsite 4f1c09ab": "delete a backup, such as one made by hand",
     "dray backup-target rm nas": "stop using a target; its backups stay",
 }
 
@@ -37,8 +38,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format_flag(listing)
     saving = actions.add_parser("save-state", help="back up the cluster's state to a target now")
     removing = actions.add_parser("rm", help="remove a target from the cluster; its backups stay")
-    for action in (adding, saving, removing):
+    deleting = actions.add_parser("rm-backup", help="delete backups from a target by their ids")
+    for action in (adding, saving, removing, deleting):
         action.add_argument("name", metavar="NAME", help="the target's name")
+    deleting.add_argument("backup_ids", nargs="+", metavar="ID", help="the id of a backup")
+    deleting.add_argument("-y", "--yes", action="store_true", help="do not ask")
     adding.add_argument(
         "url",
         metavar="URL",
@@ -59,10 +63,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     adding.add_argument(
         "--cluster-keep",
-        type=int,
-        default=14,
-        metavar="COUNT",
-        help="how many backups of the cluster's state are kept (default: 14)",
+        type=parse_keep,
+        metavar="KEEP",
+        help="the backups of the cluster's state to keep: a number, or tiers such as "
+        "daily=14,monthly=12 (default: a year)",
     )
     adding.add_argument("--replace", action="store_true", help="replace the target of this name")
     removing.add_argument(
@@ -83,19 +87,23 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     elif args.action == "rm":
         context.call(lambda client: client.remove_backup_target(args.name, force=args.force))
         print(f"{args.name}: removed; its backups stay where they are", file=context.out)
+    elif args.action == "rm-backup":
+        _remove_backups(args, context)
     else:
         context.call(lambda client: _save_cluster(client, context, args.name))
     return ExitCode.CONVERGED
 
 
 def _read_target(args: argparse.Namespace) -> tuple[BackupTargetSpec, BackupCredentials]:
+    from dray.model.retention import DEFAULT_RETENTION, split_retention
     from dray.restic.location import parse_location
     from dray.views import BackupCredentials, BackupTargetSpec
 
     parse_location(args.url)  # before asking for anything
     schedule = "" if args.no_cluster_backup else _normalize_schedule(args.cluster_schedule)
     access = read_target_access(args, args.url, read_passphrase(args.passphrase_file, is_new=True))
-    return BackupTargetSpec(access.url, schedule, args.cluster_keep), BackupCredentials(
+    keep, tiers = split_retention(args.cluster_keep or DEFAULT_RETENTION)
+    return BackupTargetSpec(access.url, schedule, keep, tiers), BackupCredentials(
         access.password,
         access.s3_access_key,
         access.s3_secret_key,
@@ -136,6 +144,23 @@ async def _add_target(
             "note: a versioned bucket, as on Backblaze B2, frees no space without a lifecycle rule "
             "that deletes noncurrent versions"
         )
+
+
+def _remove_backups(args: argparse.Namespace, context: Context) -> None:
+    from dray.cli.terminal.confirm import require_confirmation
+    from dray.cli.views.backups import format_backup
+    from dray.views.text import pluralize
+
+    async def remove(client: Client, *, dry_run: bool) -> list[Backup]:
+        replies = client.remove_backups(args.name, args.backup_ids, dry_run=dry_run)
+        return [backup async for reply in replies for backup in reply.backups]
+
+    for backup in context.call(lambda client: remove(client, dry_run=True)):
+        owner = f"{backup.project}/{backup.volume}" if backup.volume else "the cluster's state"
+        print(f"{owner}: {format_backup(backup)}", file=context.out, flush=True)
+    require_confirmation(args, context, "Delete these backups?")
+    removed = context.call(lambda client: remove(client, dry_run=False))
+    print(f"{args.name}: deleted {pluralize(len(removed), 'backup')}", file=context.out)
 
 
 async def _save_cluster(client: Client, context: Context, name: str) -> None:

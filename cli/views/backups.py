@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_timestamp
+from dray.data.retention import describe_retention
+from dray.model.retention import DEFAULT_RETENTION, resolve_retention
 from dray.units import format_size
 
 if TYPE_CHECKING:
+    from dray.model import Retention
     from dray.views import (
         Backup,
         BackupTarget,
+        BackupTargetSpec,
         ProtectedVolume,
         RestoreVolumeResponse,
         RunHistory,
@@ -23,6 +27,10 @@ if TYPE_CHECKING:
 
 
 SHORT_ID_LENGTH: Final = 8  # as restic shows
+_DEFAULT_KEPT_TEXT: Final = (
+    "all of the last day, then one a day for two weeks, one a week for two months, and one a month "
+    "for a year"
+)
 
 
 def format_progress(progress: TransferProgress) -> str:
@@ -88,6 +96,15 @@ def format_protection(volume: ProtectedVolume, now_s: float) -> str:
     return ", ".join(parts)
 
 
+def describe_kept(volumes: Sequence[ProtectedVolume], name: str = "") -> Iterator[str]:
+    """Yield which scheduled backups each volume keeps, or only the volume with a name."""
+    for volume in volumes:
+        if volume.retention is not None and name in ("", volume.volume, volume.name):
+            is_default = volume.retention == DEFAULT_RETENTION
+            kept = _DEFAULT_KEPT_TEXT if is_default else describe_retention(volume.retention)
+            yield f"Scheduled backups that {volume.project}/{volume.volume} keeps: {kept}."
+
+
 def list_protection_warnings(volumes: Sequence[ProtectedVolume]) -> Iterator[str]:
     """Yield the causes of what `format_protection` marks."""
     for volume in volumes:
@@ -113,12 +130,17 @@ def protection_to_json(volume: ProtectedVolume) -> dict[str, object]:
     return {
         "target": volume.target,
         "schedule": volume.schedule,
+        "keep": volume.retention and asdict(volume.retention),
         **_history_to_json(volume.backups),
         "warning": volume.warning,
         "is_suspect": volume.is_suspect,
         "verification": _history_to_json(volume.verifications),
         "running": format_progress(volume.running) if volume.running else "",
     }
+
+
+def _get_retention(spec: BackupTargetSpec) -> Retention:
+    return resolve_retention(spec.cluster_keep, spec.cluster_keep_tiers)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,11 +158,14 @@ class BackupTargetsView:
                 target.spec.url if target.spec else "",
                 str(target.volume_count) if target.spec else "",
                 self._describe_cluster_backups(target),
+                describe_retention(_get_retention(target.spec))
+                if target.spec and target.spec.cluster_schedule
+                else "",
                 "; ".join(filter(None, (target.cluster_backups.problem, target.problem))),
             )
             for target in self.targets
         )
-        columns = ("NAME", "URL", "VOLUMES", "CLUSTER BACKUP", "NOTE")
+        columns = ("NAME", "URL", "VOLUMES", "CLUSTER BACKUP", "CLUSTER KEEP", "NOTE")
         return Table(columns, rows, has_notes_column=True)
 
     def _describe_cluster_backups(self, target: BackupTarget) -> str:
@@ -158,6 +183,7 @@ class BackupTargetsView:
                 "volumes": target.volume_count,
                 "cluster_backup": {
                     "schedule": target.spec.cluster_schedule if target.spec else "",
+                    "keep": target.spec and asdict(_get_retention(target.spec)),
                     **_history_to_json(target.cluster_backups),
                 },
                 "problem": target.problem,
@@ -210,6 +236,7 @@ class BackupsView:
                 "is_before_restore": backup.is_before_restore,
                 "is_of_other_cluster": backup.is_of_other_cluster,
                 "is_suspect": backup.is_suspect,
+                "is_manual": backup.is_manual,
             }
             for backup in self.backups
         ]
@@ -217,6 +244,7 @@ class BackupsView:
 
 def _describe_origin(backup: Backup) -> str:
     notes = (
+        "made by hand" if backup.is_manual else "",
         "replaced by a restore" if backup.is_before_restore else "",
         "suspiciously small" if backup.is_suspect else "",
         "of another cluster" if backup.is_of_other_cluster else "",

@@ -8,7 +8,9 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
+from dray.data.retention import describe_retention, format_retention, read_default_retention
 from dray.model import ONLY_BY_HAND
+from dray.model.retention import resolve_retention
 from dray.units import format_duration, format_size
 from dray.views.text import join_truncated, pluralize
 
@@ -111,11 +113,14 @@ class ProtectionView:
         if saved := [data for data in changed if data.backup_target]:
             is_scheduled = any(data.backup_schedule != ONLY_BY_HAND for data in saved)
             when = "now and then by the schedule" if is_scheduled else "only by hand"
+            kept = {
+                describe_retention(resolve_retention(data.backup_keep, data.backup_keep_tiers))
+                for data in saved
+            }
             yield (
                 f"Backups: {self._format_size(saved)}, {when}. A backup "
-                "may need that space on its node too, and freeze the writers for up to 10 s. Only "
-                f"the newest {min(data.backup_keep for data in saved)} are kept, counting those "
-                "made earlier or by hand."
+                "may need that space on its node too, and freeze the writers for up to 10 s. Kept "
+                f"of the scheduled ones: {join_truncated(sorted(kept), _NAMES_SHOWN_MAX)}."
             )
 
     def _find_size_bytes(self, data: DataProtection) -> int | None:
@@ -172,12 +177,13 @@ def _format_loss(loss_s: float) -> str:
 def _format_flags(defaults: ProtectionDefaults) -> str:
     """Return defaults as the flags that set them."""
     loss_s, schedule = defaults.volume_loss_max_s, defaults.backup_schedule
+    retention = read_default_retention(defaults)
     values = {
         "--copies": defaults.copies,
         "--volume-loss": None if loss_s is None else _format_loss(loss_s),
         "--backup-to": defaults.backup_target or None,
         "--backup-schedule": schedule and f"'{schedule}'",
-        "--backup-keep": defaults.backup_keep,
+        "--backup-keep": retention and format_retention(retention),
     }
     flags = [f"{flag} {value}" for flag, value in values.items() if value is not None]
     return " ".join([*flags, "--no-backup"] if defaults.backup_target == "" else flags)

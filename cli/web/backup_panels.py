@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dray.cli.dashboard.page_loaders import PageDataSources
-from dray.cli.views.backups import BackupsView
+from dray.cli.views.backups import BackupsView, describe_kept
 from dray.cli.web.panel_values import Values
 from dray.cli.web.parameters import Selection
 from dray.cli.web.permissions import is_denied
@@ -27,4 +27,9 @@ async def load_backups(sources: PageDataSources, selection: Selection) -> Values
     reply = await sources.client.list_backups(selection.project, selection.volume)
     backups = reply.backups[::-1]
     table = BackupsView(selection.project, backups, sources.clock.unix_s()).table()
-    return {"has_target": True, "listing": list_table(table, backups, selection.search)}
+    protected = (await sources.client.list_protected_volumes(selection.project)).volumes
+    return {
+        "has_target": True,
+        "listing": list_table(table, backups, selection.search),
+        "kept": " ".join(describe_kept(protected, selection.volume)),
+    }

@@ -94,6 +94,7 @@ class BlockingCalls(BlockingCore):
     recover_volume = wrap_call(Client.recover_volume)
     remove_alert_target = wrap_call(Client.remove_alert_target)
     remove_backup_target = wrap_call(Client.remove_backup_target)
+    remove_backups = wrap_stream(Client.remove_backups)
     remove_deploy_key = wrap_call(Client.remove_deploy_key)
     remove_dns_names = wrap_call(Client.remove_dns_names)
     remove_kept_secret = wrap_call(Client.remove_kept_secret)

@@ -61,6 +61,15 @@ class VolumeCalls(StreamCalls, UnaryCalls):
         request = cluster_pb2.RemoveBackupTargetRequest(name=name, force=force)
         return await self._call_write(request, write, views.RemoveBackupTargetResponse)
 
+    def remove_backups(
+        self, target: str, backup_ids: Sequence[str], *, dry_run: bool = False
+    ) -> AsyncGenerator[views.RemoveBackupsResponse]:
+        """Delete backups by their ids, with those that were made at the same instant."""
+        request = cluster_pb2.RemoveBackupsRequest(
+            target=target, backup_ids=backup_ids, dry_run=dry_run
+        )
+        return self._stream_and_decode(request, views.RemoveBackupsResponse)
+
     def back_up_cluster(self, target: str = "") -> AsyncGenerator[views.BackUpClusterResponse]:
         """Save the cluster's state to a backup target; empty: to the only one."""
         request = cluster_pb2.BackUpClusterRequest(target=target)

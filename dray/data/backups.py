@@ -13,8 +13,9 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dray.compose.project.extensions.schedule import expand_shorthand
-from dray.compose.schema.xdray_keys import BACKUPS_KEPT_MAX, suggest_alternative
+from dray.compose.schema.xdray_keys import suggest_alternative
 from dray.data.kinds import DataKind, classify_path, classify_volume
+from dray.data.retention import find_retention_problem
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -112,8 +113,8 @@ def _check_values(policy: BackupPolicy) -> Iterator[BackupProblem]:
         message = f"{policy.target[:100]!r} is not the name of a backup target"
         hint = "use up to 63 of a-z, 0-9, '_' and '-', a letter or digit first"
         yield BackupProblem(policy, "to", message, hint)
-    if not 1 <= policy.keep <= BACKUPS_KEPT_MAX:
-        yield BackupProblem(policy, "keep", f"must be from 1 to {BACKUPS_KEPT_MAX}")
+    if problem := find_retention_problem(policy.keep, policy.keep_tiers):
+        yield BackupProblem(policy, "keep", problem)
     if not _PAUSE_MIN_S <= policy.pause_s <= _PAUSE_MAX_S:
         yield BackupProblem(policy, "pause", "must be from 100ms to 5m")
     if not 1 <= policy.hook_timeout_s <= _HOOK_TIMEOUT_MAX_S:

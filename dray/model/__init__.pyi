@@ -125,6 +125,7 @@ from .resources import NodeCapacity as NodeCapacity
 from .resources import ResourceLimits as ResourceLimits
 from .resources import ResourceReservations as ResourceReservations
 from .resources import Ulimit as Ulimit
+from .retention import Retention as Retention
 from .revisions import RevisionOutcome as RevisionOutcome
 from .revisions import ServiceRecord as ServiceRecord
 from .revisions import SocketUser as SocketUser

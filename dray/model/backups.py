@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from dray.model.container import Hook, MountKind
 from dray.model.extensions import ONLY_BY_HAND
+from dray.model.retention import DEFAULT_KEEP_COUNT, Retention, resolve_retention
 from dray.model.service import JOB_KINDS, ServiceSpec
 
 
@@ -21,8 +22,9 @@ class BackupPolicy:
         target: The name of the backup target (`to`); empty: see `is_opt_out`.
         schedule: When backups start, in the form of a job's schedule; "never": only on request.
             The cluster stores shorthands such as "@daily" as cron fields.
-        timezone: IANA time zone of `schedule` and `verify`; empty: UTC.
-        keep: How many of the newest backups are kept, 1 to 1,000.
+        timezone: IANA time zone of `schedule`, `verify` and `keep_tiers`; empty: UTC.
+        keep: How many of the newest scheduled backups are kept, 1 to 1,000. With 14, the default
+            tiers keep a year of older ones too.
         verify: When the newest backup is verified; empty: never.
         pause_s: The longest time for which writers may be frozen (`pause`), 0.1 to 300.
         is_consistent: Whether the backup shows a single moment. False: the files are read in place,
@@ -32,13 +34,14 @@ class BackupPolicy:
         before: Runs before the files are read.
         after: Runs after the files were read.
         hook_timeout_s: Timeout of each hook.
+        keep_tiers: The scheduled backups that are kept; None: see `keep`.
     """
 
     volume: str
     target: str
     schedule: str = "@daily"
     timezone: str = ""
-    keep: int = 14
+    keep: int = DEFAULT_KEEP_COUNT
     verify: str = ""
     pause_s: float = 10.0
     is_consistent: bool = True
@@ -46,6 +49,12 @@ class BackupPolicy:
     before: Hook | None = None
     after: Hook | None = None
     hook_timeout_s: float = 3600.0
+    keep_tiers: Retention | None = None
+
+    @property
+    def retention(self) -> Retention:
+        """Return the scheduled backups that `keep` and `keep_tiers` keep."""
+        return resolve_retention(self.keep, self.keep_tiers)
 
     @property
     def is_bind(self) -> bool:

@@ -49,6 +49,7 @@ from .backups import BackUpVolumeResponse as BackUpVolumeResponse
 from .backups import CopyVolumeResponse as CopyVolumeResponse
 from .backups import ListBackupsResponse as ListBackupsResponse
 from .backups import ListBackupTargetsResponse as ListBackupTargetsResponse
+from .backups import RemoveBackupsResponse as RemoveBackupsResponse
 from .backups import RemoveBackupTargetResponse as RemoveBackupTargetResponse
 from .backups import RestoreVolumeResponse as RestoreVolumeResponse
 from .backups import SavedBackup as SavedBackup

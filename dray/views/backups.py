@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from dray.model import Retention
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.protected_volumes import RunHistory, TransferProgress
 
@@ -17,12 +18,16 @@ class BackupTargetSpec:
         url: The restic repository: s3://…, sftp://…, node://NODE/PATH or a directory.
         cluster_schedule: When the cluster's state is saved, as a job's schedule in UTC; empty:
             never.
-        cluster_keep: How many backups of the cluster's state are kept, 1 to 1,000.
+        cluster_keep: How many scheduled backups of the cluster's state are kept, 1 to 1,000. With
+            14, the default tiers keep a year of older ones too.
+        cluster_keep_tiers: The scheduled backups of the cluster's state that are kept. None: see
+            `cluster_keep`.
     """
 
     url: str
     cluster_schedule: str = ""
     cluster_keep: int = 14
+    cluster_keep_tiers: Retention | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +90,8 @@ class Backup:
         is_of_other_cluster: Another cluster made it, or a restored copy of this one.
         is_suspect: The backup is empty or much smaller than the backups before it.
         warning: If it was selected by time: which newer backups were skipped, and why.
+        is_manual: A user has asked for the backup, so it does not expire.
+        project: The volume's project; empty: the backup is of the cluster's state.
     """
 
     backup_id: str
@@ -97,6 +104,8 @@ class Backup:
     is_of_other_cluster: bool = False
     is_suspect: bool = False
     warning: str = ""
+    is_manual: bool = False
+    project: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,6 +177,19 @@ class RemoveBackupTargetResponse:
     """
 
     header: ResponseHeader = NO_HEADER
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveBackupsResponse:
+    """The backups that were deleted, or would be.
+
+    Attributes:
+        header: The response header.
+        backups: The backups, oldest first.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    backups: tuple[Backup, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

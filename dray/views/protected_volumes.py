@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from dray.model import Retention
 from dray.views.header import NO_HEADER, ResponseHeader
 
 
@@ -60,6 +61,7 @@ class ProtectedVolume:
             `warning` has the sizes.
         has_database: For unprotected data: the node has seen the files of a database in this
             volume.
+        retention: The volume's scheduled backups that are kept. None: it has no policy.
     """
 
     project: str
@@ -74,6 +76,7 @@ class ProtectedVolume:
     running: TransferProgress | None = None
     is_suspect: bool = False
     has_database: bool = False
+    retention: Retention | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from dray.model import Retention
 from dray.views.header import NO_HEADER, ResponseHeader
 
 
@@ -18,7 +19,9 @@ class ProtectionDefaults:
         volume_loss_max_s: The `volume_loss` of their services, 30 to 604,800 s; 0: they wait.
         backup_target: The backup target; empty: no backups.
         backup_schedule: When backups start, as a job's schedule in UTC. Absent everywhere: daily.
-        backup_keep: How many backups of a volume are kept, 1 to 1,000. Absent everywhere: 14.
+        backup_keep: How many scheduled backups of a volume are kept, 1 to 1,000. Absent everywhere:
+            tiers that reach back a year.
+        backup_keep_tiers: The scheduled backups that are kept, in place of `backup_keep`.
     """
 
     project: str = ""
@@ -27,6 +30,7 @@ class ProtectionDefaults:
     backup_target: str | None = None
     backup_schedule: str | None = None
     backup_keep: int | None = None
+    backup_keep_tiers: Retention | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +63,12 @@ class DataProtection:
             never. Infinite if its services accept any loss.
         backup_target: The data's backup target; empty: none.
         backup_schedule: The schedule of the data's backups.
-        backup_keep: How many of the backups are kept.
+        backup_keep: How many of the backups are kept, as in `BackupPolicy.keep`.
         needs_conversion: The data has yet to be copied into its node's storage pool, or out of it.
         paused_services: The running services that stop meanwhile, as PROJECT/SERVICE.
         gaps: Why a default does not apply to it, or cannot work yet.
         is_changed: The requested change alters its protection.
+        backup_keep_tiers: The scheduled backups that are kept. None: see `backup_keep`.
         host_path: The directory or file on its node that became this volume; empty: none.
         is_host_path_live: The data's node keeps `host_path` current when the data is copied into
             the storage pool.
@@ -82,6 +87,7 @@ class DataProtection:
     paused_services: tuple[str, ...] = ()
     gaps: tuple[str, ...] = ()
     is_changed: bool = False
+    backup_keep_tiers: Retention | None = None
     host_path: str = ""
     is_host_path_live: bool = False
 

@@ -41,7 +41,7 @@ guides/access | is refused about {time} after | scheduler.nodes.gossip_key_retir
 guides/autoscaling | recommendation of the last {time} | scheduler.planning.scaling.replicas.SCALE_DOWN_WINDOW_S
 guides/autoscaling | `dray scale` holds for {time} | scheduler.planning.scaling.replicas.SCALE_DOWN_WINDOW_S
 guides/autoscaling | the last replica stops after {time} | node.agent.scale_to_zero.IDLE_TIMEOUT_S
-guides/backups | kept for {time}, so you can undo | scheduler.features.volumes.core.backups.catalog.BEFORE_RESTORE_RETENTION_S
+guides/backups | kept for {time}, so you can undo | scheduler.features.volumes.core.backups.expiry.BEFORE_RESTORE_RETENTION_S
 guides/backups | it must keep running for {time} | node.features.volumes.backups.health_check.STAY_RUNNING_S
 guides/backups | at most {count} targets | scheduler.features.volumes.core.backups.targets.TARGETS_MAX
 guides/backups | passphrase of at least {count} characters | scheduler.features.volumes.core.backups.targets.PASSPHRASE_CHARS_MIN

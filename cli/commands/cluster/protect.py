@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import add_format_flag, add_timeout_flag, parse_duration_s
+from dray.cli.base.arguments import add_format_flag, add_timeout_flag, parse_duration_s, parse_keep
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.errors import DrayError
@@ -53,7 +53,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--backup-schedule", metavar="CRON", help="when backups start, in UTC (default: @daily)"
     )
     parser.add_argument(
-        "--backup-keep", type=int, metavar="N", help="backups to keep of a volume (default: 14)"
+        "--backup-keep",
+        type=parse_keep,
+        metavar="KEEP",
+        help="what to keep: a number, tiers such as daily=14,monthly=12, or default (a year)",
     )
     parser.add_argument(
         "--reset", action="store_true", help="remove the defaults; data and backups stay"
@@ -117,6 +120,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _read_change(args: argparse.Namespace) -> ProtectionChange | None:
+    from dray.data.retention import write_default_retention
     from dray.views import ProtectionChange, ProtectionDefaults
 
     values = ProtectionDefaults(
@@ -124,8 +128,9 @@ def _read_change(args: argparse.Namespace) -> ProtectionChange | None:
         volume_loss_max_s=args.volume_loss,
         backup_target=args.backup_to,
         backup_schedule=args.backup_schedule,
-        backup_keep=args.backup_keep,
     )
+    if args.backup_keep is not None:
+        values = write_default_retention(values, args.backup_keep)
     if values == ProtectionDefaults() and not args.reset:
         return None
     return ProtectionChange(tuple(args.project_name), values, args.reset)

@@ -13,7 +13,13 @@ from dray.cli.base.connection import open_client, print_warnings
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.transfer_progress import TransferDisplay
-from dray.cli.views.backups import BackupsView, describe_restore, format_backup, format_saved
+from dray.cli.views.backups import (
+    BackupsView,
+    describe_kept,
+    describe_restore,
+    format_backup,
+    format_saved,
+)
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
 from dray.client import Client, Write
 from dray.clock import SystemClock
@@ -39,6 +45,10 @@ async def run_backup_action(
             case "list-backups":
                 reply = await client.list_backups(project, volume, target=args.backup_target)
                 context.print_result(BackupsView(project, reply.backups, SystemClock().unix_s()))
+                if context.is_table:
+                    protected = (await client.list_protected_volumes(project)).volumes
+                    for line in describe_kept(protected, volume):
+                        print(line, file=context.err)
             case "backup" | "verify" if not volume:
                 return await _run_for_project(client, context, project, args, selection)
             case "backup":

@@ -35,24 +35,31 @@ class BackupTargetSpec(_message.Message):
     URL_FIELD_NUMBER: _builtins.int
     CLUSTER_SCHEDULE_FIELD_NUMBER: _builtins.int
     CLUSTER_KEEP_FIELD_NUMBER: _builtins.int
+    CLUSTER_KEEP_TIERS_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     """The restic repository: s3://…, sftp://…, node://NODE/PATH or a directory."""
     cluster_schedule: _builtins.str
     """When the cluster's state is saved, as a job's schedule in UTC; empty: never."""
     cluster_keep: _builtins.int
-    """How many backups of the cluster's state are kept, 1 to 1,000.
+    """How many scheduled backups of the cluster's state are kept, 1 to 1,000. With 14, the default
+    tiers keep a year of older ones too.
     python: default=14
     """
+    @_builtins.property
+    def cluster_keep_tiers(self) -> _spec_pb2.Retention:
+        """The scheduled backups of the cluster's state that are kept. Absent: see `cluster_keep`."""
+
     def __init__(
         self,
         *,
         url: _builtins.str = ...,
         cluster_schedule: _builtins.str = ...,
         cluster_keep: _builtins.int | None = ...,
+        cluster_keep_tiers: _spec_pb2.Retention | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_cluster_keep", b"_cluster_keep", "cluster_keep", b"cluster_keep"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_cluster_keep", b"_cluster_keep", "cluster_keep", b"cluster_keep", "cluster_keep_tiers", b"cluster_keep_tiers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_cluster_keep", b"_cluster_keep", "cluster_keep", b"cluster_keep", "cluster_schedule", b"cluster_schedule", "url", b"url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_cluster_keep", b"_cluster_keep", "cluster_keep", b"cluster_keep", "cluster_keep_tiers", b"cluster_keep_tiers", "cluster_schedule", b"cluster_schedule", "url", b"url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__cluster_keep: _TypeAlias = _typing.Literal["cluster_keep"]  # noqa: Y015
     _WhichOneofArgType__cluster_keep: _TypeAlias = _typing.Literal["_cluster_keep", b"_cluster_keep"]  # noqa: Y015
@@ -259,6 +266,7 @@ class ProtectedVolume(_message.Message):
     RUNNING_FIELD_NUMBER: _builtins.int
     IS_SUSPECT_FIELD_NUMBER: _builtins.int
     HAS_DATABASE_FIELD_NUMBER: _builtins.int
+    RETENTION_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The volume's project."""
     volume: _builtins.str
@@ -295,6 +303,10 @@ class ProtectedVolume(_message.Message):
     def running(self) -> Global___TransferProgress:
         """The operation that runs on it. Absent: none, or there is no leader."""
 
+    @_builtins.property
+    def retention(self) -> _spec_pb2.Retention:
+        """The volume's scheduled backups that are kept. Absent: it has no policy."""
+
     def __init__(
         self,
         *,
@@ -310,10 +322,11 @@ class ProtectedVolume(_message.Message):
         running: Global___TransferProgress | None = ...,
         is_suspect: _builtins.bool = ...,
         has_database: _builtins.bool = ...,
+        retention: _spec_pb2.Retention | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "running", b"running", "verifications", b"verifications"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "retention", b"retention", "running", b"running", "verifications", b"verifications"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "has_database", b"has_database", "is_suspect", b"is_suspect", "name", b"name", "node", b"node", "project", b"project", "running", b"running", "schedule", b"schedule", "target", b"target", "verifications", b"verifications", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "has_database", b"has_database", "is_suspect", b"is_suspect", "name", b"name", "node", b"node", "project", b"project", "retention", b"retention", "running", b"running", "schedule", b"schedule", "target", b"target", "verifications", b"verifications", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -339,6 +352,8 @@ class Backup(_message.Message):
     IS_OF_OTHER_CLUSTER_FIELD_NUMBER: _builtins.int
     IS_SUSPECT_FIELD_NUMBER: _builtins.int
     WARNING_FIELD_NUMBER: _builtins.int
+    IS_MANUAL_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
     backup_id: _builtins.str
     """The id of restic's snapshot."""
     unix_s: _builtins.float
@@ -359,6 +374,10 @@ class Backup(_message.Message):
     """The backup is empty or much smaller than the backups before it."""
     warning: _builtins.str
     """If it was selected by time: which newer backups were skipped, and why."""
+    is_manual: _builtins.bool
+    """A user has asked for the backup, so it does not expire."""
+    project: _builtins.str
+    """The volume's project; empty: the backup is of the cluster's state."""
     def __init__(
         self,
         *,
@@ -372,10 +391,12 @@ class Backup(_message.Message):
         is_of_other_cluster: _builtins.bool = ...,
         is_suspect: _builtins.bool = ...,
         warning: _builtins.str = ...,
+        is_manual: _builtins.bool = ...,
+        project: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup_id", b"backup_id", "is_before_restore", b"is_before_restore", "is_of_other_cluster", b"is_of_other_cluster", "is_suspect", b"is_suspect", "node", b"node", "size_bytes", b"size_bytes", "target", b"target", "unix_s", b"unix_s", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup_id", b"backup_id", "is_before_restore", b"is_before_restore", "is_manual", b"is_manual", "is_of_other_cluster", b"is_of_other_cluster", "is_suspect", b"is_suspect", "node", b"node", "project", b"project", "size_bytes", b"size_bytes", "target", b"target", "unix_s", b"unix_s", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

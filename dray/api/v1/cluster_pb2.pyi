@@ -13416,6 +13416,74 @@ class RemoveBackupTargetResponse(_message.Message):
 Global___RemoveBackupTargetResponse: _TypeAlias = RemoveBackupTargetResponse  # noqa: Y015
 
 @_typing.final
+class RemoveBackupsRequest(_message.Message):
+    """Deletes backups from a backup target, with those that were made at the same instant."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    BACKUP_IDS_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    target: _builtins.str
+    """The backup target."""
+    dry_run: _builtins.bool
+    """Only list what would be deleted."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def backup_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The backups' ids, each with at least 8 digits; 1 to 100."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        target: _builtins.str = ...,
+        backup_ids: _abc.Iterable[_builtins.str] | None = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_ids", b"backup_ids", "dry_run", b"dry_run", "header", b"header", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveBackupsRequest: _TypeAlias = RemoveBackupsRequest  # noqa: Y015
+
+@_typing.final
+class RemoveBackupsResponse(_message.Message):
+    """The backups that were deleted, or would be."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    BACKUPS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def backups(self) -> _containers.RepeatedCompositeFieldContainer[_backup_pb2.Backup]:
+        """The backups, oldest first."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        backups: _abc.Iterable[_backup_pb2.Backup] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveBackupsResponse: _TypeAlias = RemoveBackupsResponse  # noqa: Y015
+
+@_typing.final
 class BackUpClusterRequest(_message.Message):
     """Saves the cluster's state to a backup target now."""
 
@@ -16425,6 +16493,7 @@ class ProtectionDefaults(_message.Message):
     BACKUP_TARGET_FIELD_NUMBER: _builtins.int
     BACKUP_SCHEDULE_FIELD_NUMBER: _builtins.int
     BACKUP_KEEP_FIELD_NUMBER: _builtins.int
+    BACKUP_KEEP_TIERS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project; empty: the cluster."""
     copies: _builtins.int
@@ -16436,7 +16505,13 @@ class ProtectionDefaults(_message.Message):
     backup_schedule: _builtins.str
     """When backups start, as a job's schedule in UTC. Absent everywhere: daily."""
     backup_keep: _builtins.int
-    """How many backups of a volume are kept, 1 to 1,000. Absent everywhere: 14."""
+    """How many scheduled backups of a volume are kept, 1 to 1,000. Absent everywhere: tiers that reach
+    back a year.
+    """
+    @_builtins.property
+    def backup_keep_tiers(self) -> _spec_pb2.Retention:
+        """The scheduled backups that are kept, in place of `backup_keep`."""
+
     def __init__(
         self,
         *,
@@ -16446,10 +16521,11 @@ class ProtectionDefaults(_message.Message):
         backup_target: _builtins.str | None = ...,
         backup_schedule: _builtins.str | None = ...,
         backup_keep: _builtins.int | None = ...,
+        backup_keep_tiers: _spec_pb2.Retention | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_keep", b"_backup_keep", "_backup_schedule", b"_backup_schedule", "_backup_target", b"_backup_target", "_copies", b"_copies", "_volume_loss_max_s", b"_volume_loss_max_s", "backup_keep", b"backup_keep", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_keep", b"_backup_keep", "_backup_schedule", b"_backup_schedule", "_backup_target", b"_backup_target", "_copies", b"_copies", "_volume_loss_max_s", b"_volume_loss_max_s", "backup_keep", b"backup_keep", "backup_keep_tiers", b"backup_keep_tiers", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_keep", b"_backup_keep", "_backup_schedule", b"_backup_schedule", "_backup_target", b"_backup_target", "_copies", b"_copies", "_volume_loss_max_s", b"_volume_loss_max_s", "backup_keep", b"backup_keep", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "project", b"project", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_keep", b"_backup_keep", "_backup_schedule", b"_backup_schedule", "_backup_target", b"_backup_target", "_copies", b"_copies", "_volume_loss_max_s", b"_volume_loss_max_s", "backup_keep", b"backup_keep", "backup_keep_tiers", b"backup_keep_tiers", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "project", b"project", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_keep: _TypeAlias = _typing.Literal["backup_keep"]  # noqa: Y015
     _WhichOneofArgType__backup_keep: _TypeAlias = _typing.Literal["_backup_keep", b"_backup_keep"]  # noqa: Y015
@@ -16529,6 +16605,7 @@ class DataProtection(_message.Message):
     PAUSED_SERVICES_FIELD_NUMBER: _builtins.int
     GAPS_FIELD_NUMBER: _builtins.int
     IS_CHANGED_FIELD_NUMBER: _builtins.int
+    BACKUP_KEEP_TIERS_FIELD_NUMBER: _builtins.int
     HOST_PATH_FIELD_NUMBER: _builtins.int
     IS_HOST_PATH_LIVE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
@@ -16550,7 +16627,7 @@ class DataProtection(_message.Message):
     backup_schedule: _builtins.str
     """The schedule of the data's backups."""
     backup_keep: _builtins.int
-    """How many of the backups are kept."""
+    """How many of the backups are kept, as in `BackupPolicy.keep`."""
     needs_conversion: _builtins.bool
     """The data has yet to be copied into its node's storage pool, or out of it."""
     is_changed: _builtins.bool
@@ -16566,6 +16643,10 @@ class DataProtection(_message.Message):
     @_builtins.property
     def gaps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Why a default does not apply to it, or cannot work yet."""
+
+    @_builtins.property
+    def backup_keep_tiers(self) -> _spec_pb2.Retention:
+        """The scheduled backups that are kept. Absent: see `backup_keep`."""
 
     def __init__(
         self,
@@ -16583,12 +16664,13 @@ class DataProtection(_message.Message):
         paused_services: _abc.Iterable[_builtins.str] | None = ...,
         gaps: _abc.Iterable[_builtins.str] | None = ...,
         is_changed: _builtins.bool = ...,
+        backup_keep_tiers: _spec_pb2.Retention | None = ...,
         host_path: _builtins.str = ...,
         is_host_path_live: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_keep_tiers", b"backup_keep_tiers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_keep", b"backup_keep", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "gaps", b"gaps", "host_path", b"host_path", "is_changed", b"is_changed", "is_host_path_live", b"is_host_path_live", "name", b"name", "needs_conversion", b"needs_conversion", "node", b"node", "paused_services", b"paused_services", "project", b"project", "volume", b"volume", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_keep", b"backup_keep", "backup_keep_tiers", b"backup_keep_tiers", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "gaps", b"gaps", "host_path", b"host_path", "is_changed", b"is_changed", "is_host_path_live", b"is_host_path_live", "name", b"name", "needs_conversion", b"needs_conversion", "node", b"node", "paused_services", b"paused_services", "project", b"project", "volume", b"volume", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -490,6 +490,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetResponse.FromString,
                 _registered_method=True)
+        self.RemoveBackups = channel.unary_stream(
+                '/dray.api.v1.ClusterService/RemoveBackups',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupsResponse.FromString,
+                _registered_method=True)
         self.BackUpCluster = channel.unary_stream(
                 '/dray.api.v1.ClusterService/BackUpCluster',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.BackUpClusterRequest.SerializeToString,
@@ -1448,6 +1453,13 @@ class ClusterServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RemoveBackups(self, request, context):
+        """Deletes backups from a backup target.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def BackUpCluster(self, request, context):
         """Saves the cluster's state to a backup target.
         """
@@ -2333,6 +2345,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RemoveBackupTarget,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetResponse.SerializeToString,
+            ),
+            'RemoveBackups': grpc.unary_stream_rpc_method_handler(
+                    servicer.RemoveBackups,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupsResponse.SerializeToString,
             ),
             'BackUpCluster': grpc.unary_stream_rpc_method_handler(
                     servicer.BackUpCluster,
@@ -5098,6 +5115,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/RemoveBackupTarget',
             dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveBackups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RemoveBackups',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -251,6 +251,8 @@ class ClusterServiceStub:
     """Lists the backup targets."""
     RemoveBackupTarget: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveBackupTargetRequest, _cluster_pb2.RemoveBackupTargetResponse]
     """Removes a backup target; its backups stay."""
+    RemoveBackups: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RemoveBackupsRequest, _cluster_pb2.RemoveBackupsResponse]
+    """Deletes backups from a backup target."""
     BackUpCluster: _grpc.UnaryStreamMultiCallable[_cluster_pb2.BackUpClusterRequest, _cluster_pb2.BackUpClusterResponse]
     """Saves the cluster's state to a backup target."""
     ListProtectedVolumes: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListProtectedVolumesRequest, _cluster_pb2.ListProtectedVolumesResponse]
@@ -583,6 +585,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists the backup targets."""
     RemoveBackupTarget: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveBackupTargetRequest, _cluster_pb2.RemoveBackupTargetResponse]  # type: ignore[assignment]
     """Removes a backup target; its backups stay."""
+    RemoveBackups: _aio.UnaryStreamMultiCallable[_cluster_pb2.RemoveBackupsRequest, _cluster_pb2.RemoveBackupsResponse]  # type: ignore[assignment]
+    """Deletes backups from a backup target."""
     BackUpCluster: _aio.UnaryStreamMultiCallable[_cluster_pb2.BackUpClusterRequest, _cluster_pb2.BackUpClusterResponse]  # type: ignore[assignment]
     """Saves the cluster's state to a backup target."""
     ListProtectedVolumes: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListProtectedVolumesRequest, _cluster_pb2.ListProtectedVolumesResponse]  # type: ignore[assignment]
@@ -1458,6 +1462,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RemoveBackupTargetResponse, _abc.Awaitable[_cluster_pb2.RemoveBackupTargetResponse]]:
         """Removes a backup target; its backups stay."""
+
+    @_abc_1.abstractmethod
+    def RemoveBackups(
+        self,
+        request: _cluster_pb2.RemoveBackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.RemoveBackupsResponse], _abc.AsyncIterator[_cluster_pb2.RemoveBackupsResponse]]:
+        """Deletes backups from a backup target."""
 
     @_abc_1.abstractmethod
     def BackUpCluster(

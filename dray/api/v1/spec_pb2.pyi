@@ -3828,6 +3828,55 @@ class ProjectSource(_message.Message):
 Global___ProjectSource: _TypeAlias = ProjectSource  # noqa: Y015
 
 @_typing.final
+class Retention(_message.Message):
+    """The scheduled backups that are kept, as by `restic forget`; one tier is enough to keep one.
+
+    A tier keeps the newest backup of each of the latest periods that have one. Counts are 0 to 1,000.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LAST_FIELD_NUMBER: _builtins.int
+    WITHIN_S_FIELD_NUMBER: _builtins.int
+    HOURLY_FIELD_NUMBER: _builtins.int
+    DAILY_FIELD_NUMBER: _builtins.int
+    WEEKLY_FIELD_NUMBER: _builtins.int
+    MONTHLY_FIELD_NUMBER: _builtins.int
+    YEARLY_FIELD_NUMBER: _builtins.int
+    last: _builtins.int
+    """How many of the newest backups are kept."""
+    within_s: _builtins.float
+    """Every backup of this time before the newest one is kept; at most 31 days."""
+    hourly: _builtins.int
+    """For how many hours a backup is kept."""
+    daily: _builtins.int
+    """For how many days a backup is kept."""
+    weekly: _builtins.int
+    """For how many weeks, from Monday, a backup is kept."""
+    monthly: _builtins.int
+    """For how many months a backup is kept."""
+    yearly: _builtins.int
+    """For how many years a backup is kept."""
+    def __init__(
+        self,
+        *,
+        last: _builtins.int = ...,
+        within_s: _builtins.float = ...,
+        hourly: _builtins.int = ...,
+        daily: _builtins.int = ...,
+        weekly: _builtins.int = ...,
+        monthly: _builtins.int = ...,
+        yearly: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["daily", b"daily", "hourly", b"hourly", "last", b"last", "monthly", b"monthly", "weekly", b"weekly", "within_s", b"within_s", "yearly", b"yearly"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Retention: _TypeAlias = Retention  # noqa: Y015
+
+@_typing.final
 class BackupPolicy(_message.Message):
     """The scheduled backup of one named volume or bind mount (`x-dray.backup`)."""
 
@@ -3845,6 +3894,7 @@ class BackupPolicy(_message.Message):
     BEFORE_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
     HOOK_TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    KEEP_TIERS_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     """The key under `volumes:`, or a bind mount's source, which starts with "/"."""
     target: _builtins.str
@@ -3852,9 +3902,11 @@ class BackupPolicy(_message.Message):
     schedule: _builtins.str
     """When backups start, in the form of a job's schedule. Absent: "@daily"."""
     timezone: _builtins.str
-    """IANA time zone of `schedule` and `verify`; empty: UTC."""
+    """IANA time zone of `schedule`, `verify` and `keep_tiers`; empty: UTC."""
     keep: _builtins.int
-    """How many of the newest backups are kept, 1 to 1,000. Absent: 14."""
+    """How many of the newest scheduled backups are kept, 1 to 1,000. With 14, the default tiers keep
+    a year of older ones too. Absent: 14.
+    """
     verify: _builtins.str
     """When the newest backup is restored and health-checked; empty: never."""
     pause_s: _builtins.float
@@ -3877,6 +3929,10 @@ class BackupPolicy(_message.Message):
     def after(self) -> Global___Hook:
         """Runs after the files were read. Absent: nothing."""
 
+    @_builtins.property
+    def keep_tiers(self) -> Global___Retention:
+        """The scheduled backups that are kept. Absent: see `keep`."""
+
     def __init__(
         self,
         *,
@@ -3892,10 +3948,11 @@ class BackupPolicy(_message.Message):
         before: Global___Hook | None = ...,
         after: Global___Hook | None = ...,
         hook_timeout_s: _builtins.float | None = ...,
+        keep_tiers: Global___Retention | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_hook_timeout_s", b"_hook_timeout_s", "_is_consistent", b"_is_consistent", "_keep", b"_keep", "_pause_s", b"_pause_s", "_schedule", b"_schedule", "after", b"after", "before", b"before", "hook_timeout_s", b"hook_timeout_s", "is_consistent", b"is_consistent", "keep", b"keep", "pause_s", b"pause_s", "schedule", b"schedule"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_hook_timeout_s", b"_hook_timeout_s", "_is_consistent", b"_is_consistent", "_keep", b"_keep", "_pause_s", b"_pause_s", "_schedule", b"_schedule", "after", b"after", "before", b"before", "hook_timeout_s", b"hook_timeout_s", "is_consistent", b"is_consistent", "keep", b"keep", "keep_tiers", b"keep_tiers", "pause_s", b"pause_s", "schedule", b"schedule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_hook_timeout_s", b"_hook_timeout_s", "_is_consistent", b"_is_consistent", "_keep", b"_keep", "_pause_s", b"_pause_s", "_schedule", b"_schedule", "after", b"after", "before", b"before", "hook_timeout_s", b"hook_timeout_s", "is_consistent", b"is_consistent", "keep", b"keep", "pause_s", b"pause_s", "schedule", b"schedule", "service", b"service", "target", b"target", "timezone", b"timezone", "verify", b"verify", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_hook_timeout_s", b"_hook_timeout_s", "_is_consistent", b"_is_consistent", "_keep", b"_keep", "_pause_s", b"_pause_s", "_schedule", b"_schedule", "after", b"after", "before", b"before", "hook_timeout_s", b"hook_timeout_s", "is_consistent", b"is_consistent", "keep", b"keep", "keep_tiers", b"keep_tiers", "pause_s", b"pause_s", "schedule", b"schedule", "service", b"service", "target", b"target", "timezone", b"timezone", "verify", b"verify", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__hook_timeout_s: _TypeAlias = _typing.Literal["hook_timeout_s"]  # noqa: Y015
     _WhichOneofArgType__hook_timeout_s: _TypeAlias = _typing.Literal["_hook_timeout_s", b"_hook_timeout_s"]  # noqa: Y015

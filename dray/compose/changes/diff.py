@@ -18,6 +18,7 @@ from typing import Any, Final
 from dray.cluster.directories import is_directory_key
 from dray.cluster.simple_keys import SIMPLE_KEYS
 from dray.compose.changes.effects import TaskImpact, find_change_rule
+from dray.data.retention import describe_retention
 from dray.images import abbreviate_digests
 from dray.model import (
     Affinity,
@@ -242,7 +243,12 @@ def diff_backups(before: Sequence[BackupPolicy], after: Sequence[BackupPolicy]) 
             if pair[0] != pair[1]:
                 changes.append(Change(path, _format_backup(pair[0]), _format_backup(pair[1])))
             continue
-        for field, change in _diff_values(old[volume], policy, "", str):
+        earlier = old[volume]
+        if earlier.retention != policy.retention:
+            texts = describe_retention(earlier.retention), describe_retention(policy.retention)
+            changes.append(Change(f"{path}.keep", *texts))
+        earlier = dataclasses.replace(earlier, keep=policy.keep, keep_tiers=policy.keep_tiers)
+        for field, change in _diff_values(earlier, policy, "", str):
             key = _COMPOSE_KEYS_BY_BACKUP_FIELD.get(field, change.path)
             changes.append(dataclasses.replace(change, path=f"{path}.{key}"))
     return changes
@@ -251,7 +257,8 @@ def diff_backups(before: Sequence[BackupPolicy], after: Sequence[BackupPolicy]) 
 def _format_backup(policy: BackupPolicy | None) -> str:
     if policy is None or policy.is_opt_out:
         return "false" if policy else ""
-    return f"to {policy.target} (schedule: {policy.schedule}, keep: {policy.keep})"
+    keep = describe_retention(policy.retention)
+    return f"to {policy.target} (schedule: {policy.schedule}, keep: {keep})"
 
 
 def diff_replication(before: VolumeSpec, after: VolumeSpec) -> list[Change]:

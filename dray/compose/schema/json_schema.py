@@ -155,8 +155,8 @@ class _SchemaBuilder:
         match key_spec.kind:
             case XDrayValueKind.BOOLEAN:
                 return {"anyOf": [{"type": "boolean"}, dict(_INTERPOLATED_STRING_SCHEMA)]}
-            case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER:
-                return {"anyOf": [_number_schema(key_spec), dict(_INTERPOLATED_STRING_SCHEMA)]}
+            case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER | XDrayValueKind.INTEGER_OR_MAPPING:
+                return self._x_dray_number_schema(key_spec, path)
             case XDrayValueKind.STRING:
                 return {"type": "string", "minLength": 1}
             case XDrayValueKind.CHOICE | XDrayValueKind.CHOICE_OR_DURATION:
@@ -198,6 +198,12 @@ class _SchemaBuilder:
                     ]
                 }
                 return {"type": "array", "items": item_schema, "maxItems": LIST_LENGTH_MAX}
+
+    def _x_dray_number_schema(self, key_spec: KeySpec, path: KeyPath) -> Schema:
+        forms: list[Json] = [_number_schema(key_spec), dict(_INTERPOLATED_STRING_SCHEMA)]
+        if key_spec.nested_keys:
+            forms.append(self.x_dray_mapping_schema(key_spec.nested_keys, path))
+        return {"anyOf": forms}
 
     def _x_dray_command_schema(self, key_spec: KeySpec, path: KeyPath) -> Schema:
         forms: list[Json] = [{"type": ["string", "array"], "items": {"type": "string"}}]

@@ -12,10 +12,11 @@ from dataclasses import dataclass
 from typing import Final
 lazy import difflib
 
+from dray.model.retention import KEEP_COUNT_MAX
+
 X_DRAY_KEY: Final = "x-dray"
 X_DRAY_VERSION: Final = 1  # of the vocabulary
 PRIORITY_MAX: Final = 1000  # either side of zero
-BACKUPS_KEPT_MAX: Final = 1000  # of one volume
 COPIES_MAX: Final = 5  # of one volume, including the one in use
 LIST_LENGTH_MAX: Final = 64  # rules in one list: each costs a pass over the nodes
 
@@ -44,6 +45,7 @@ class XDrayValueKind(enum.Enum):
     CHOICE_OR_DURATION = 15
     BOOLEAN_STRING_OR_MAPPING = 16
     FALSE_OR_MAPPING = 17
+    INTEGER_OR_MAPPING = 18
 
 
 @dataclass(frozen=True, slots=True)
@@ -390,6 +392,27 @@ _HOOK_KEYS: Final = (
     KeySpec("working_dir", XDrayValueKind.STRING, "Its directory; the container's by default."),
     KeySpec("environment", XDrayValueKind.VARIABLES, "Variables beside the container's."),
 )
+_KEEP_KEYS: Final = (
+    KeySpec("last", XDrayValueKind.INTEGER, "The newest backups.", maximum=KEEP_COUNT_MAX),
+    KeySpec(
+        "within", XDrayValueKind.STRING, "All backups of this time before the newest; at most 744h."
+    ),
+    *(
+        KeySpec(
+            key,
+            XDrayValueKind.INTEGER,
+            f"The last backup of each of this many {periods} that have one.",
+            maximum=KEEP_COUNT_MAX,
+        )
+        for key, periods in (
+            ("hourly", "hours"),
+            ("daily", "days"),
+            ("weekly", "weeks"),
+            ("monthly", "months"),
+            ("yearly", "years"),
+        )
+    ),
+)
 BACKUP_KEYS: Final = (
     KeySpec("to", XDrayValueKind.STRING, "Name of the backup target.", required=True),
     KeySpec(
@@ -398,14 +421,18 @@ BACKUP_KEYS: Final = (
         "When backups start, written like a job's `schedule.cron`; `@daily` by default.",
     ),
     KeySpec(
-        "timezone", XDrayValueKind.STRING, "Time zone of `schedule` and `verify`; UTC by default."
+        "timezone",
+        XDrayValueKind.STRING,
+        "Time zone of `schedule`, `verify` and `keep`; UTC by default.",
     ),
     KeySpec(
         "keep",
-        XDrayValueKind.INTEGER,
-        "How many of the newest backups are kept; 14 by default.",
+        XDrayValueKind.INTEGER_OR_MAPPING,
+        "How many of the newest scheduled backups are kept, or tiers, as in restic; by default, "
+        "tiers that reach back a year.",
         minimum=1,
-        maximum=BACKUPS_KEPT_MAX,
+        maximum=KEEP_COUNT_MAX,
+        nested_keys=_KEEP_KEYS,
     ),
     KeySpec(
         "verify",

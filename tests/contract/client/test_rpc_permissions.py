@@ -85,7 +85,7 @@ TABLE = {
     "GetSupportReport GetDaemonLogs": "admin",
     "ListComposeProjects GetTakeover": OPERATORS,
     "ReadComposeFile StartTakeover EndTakeover SetNodeLogin": "admin",
-    "SetBackupTarget RemoveBackupTarget BackUpCluster": "admin",
+    "SetBackupTarget RemoveBackupTarget RemoveBackups BackUpCluster": "admin",
     "SetAlertTarget RemoveAlertTarget TestAlertTarget": "admin",
     "UploadBundle StartUpgrade UpdateWeb UpdateEntry": "admin",
     "CreateWebLink": USERS,

@@ -84,7 +84,7 @@ def test_a_volume_and_a_bind_mount_are_backed_up_and_restored_together(
 
 
 def check_backups(cluster: Cluster) -> None:
-    """A failure is shown everywhere until the schedule has made a backup, and `keep` applies."""
+    """A failure is shown everywhere until the schedule has made a backup, and one by hand stays."""
     [task] = cluster.tasks("shop", "db")
     assert "shop//var/lib/shop-log: backup " in cluster.dray("volume", "backup", "shop/data")
     [first] = cluster.json("volume", "list-backups", "shop/data")
@@ -96,10 +96,10 @@ def check_backups(cluster: Cluster) -> None:
     deploy(cluster, "@every 5s")
     cluster.wait(lambda: "FAILING" not in cluster.dray("volume", "ls"), "a scheduled backup")
     deploy(cluster, "never")
-    cluster.wait(
-        lambda: first["id"] not in json.dumps(cluster.json("volume", "list-backups", "shop")),
-        "the first backup has expired",
-    )
+    assert first["is_manual"]
+    remove = ("backup-target", "rm-backup", first["target"], first["id"][:8], "--yes")
+    assert "deleted 2 backups" in cluster.dray(*remove)
+    assert first["id"] not in json.dumps(cluster.json("volume", "list-backups", "shop"))
     cluster.wait(lambda: "is verified" in cluster.dray("volume", "verify", "shop/data"), "verified")
     assert "verified" in cluster.dray("volume", "ls")
     assert [item["task_id"] for item in cluster.tasks("shop", "db")] == [task["task_id"]]

@@ -101,6 +101,8 @@ def _takes(word: KeySpec) -> str:
             return "boolean" + needed
         case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER:
             return _range(word) + needed
+        case XDrayValueKind.INTEGER_OR_MAPPING:
+            return f"{_range(word)}, or mapping"
         case XDrayValueKind.CHOICE:
             return ", ".join(f"`{choice}`" for choice in word.choices) + needed
         case XDrayValueKind.CHOICE_OR_DURATION:

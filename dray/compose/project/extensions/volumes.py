@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import replace
 from itertools import chain
 from typing import Final
@@ -27,7 +27,9 @@ from dray.data.replication import (
     find_replication_problems,
     find_value_problems,
 )
-from dray.model import ONLY_BY_HAND, BackupPolicy, Hook, ProjectSpec
+from dray.data.retention import COUNT_KEYS
+from dray.model import ONLY_BY_HAND, BackupPolicy, Hook, ProjectSpec, Retention
+from dray.model.retention import DEFAULT_RETENTION, split_retention
 
 _DEFAULTS: Final = BackupPolicy("", "")
 _END_MARKER: Final = "\0"
@@ -114,12 +116,14 @@ def _convert_policy(volume: str, cursor: ConfigCursor) -> BackupPolicy:
     is_consistent = cursor.child("consistent").as_bool(default=True)
     if not is_consistent and cursor.child("pause").is_set:
         cursor.child("pause").report_ignored("`consistent: false` pauses nothing")
+    keep, keep_tiers = split_retention(_convert_retention(cursor.child("keep")))
     return BackupPolicy(
         volume=volume,
         target=cursor.child("to").as_str(),
         schedule=schedule,
         timezone=timezone,
-        keep=cursor.child("keep").as_int(_DEFAULTS.keep),
+        keep=keep,
+        keep_tiers=keep_tiers,
         verify=verify,
         pause_s=cursor.child("pause").as_duration_s(_DEFAULTS.pause_s),
         is_consistent=is_consistent,
@@ -128,6 +132,13 @@ def _convert_policy(volume: str, cursor: ConfigCursor) -> BackupPolicy:
         after=_convert_hook(cursor.child("after")),
         hook_timeout_s=cursor.child("hook_timeout").as_duration_s(_DEFAULTS.hook_timeout_s),
     )
+
+
+def _convert_retention(cursor: ConfigCursor) -> Retention:
+    if not isinstance(cursor.value, Mapping):
+        return Retention(cursor.as_int()) if cursor.is_set else DEFAULT_RETENTION
+    counts = {key: cursor.child(key).as_int() for key in COUNT_KEYS}
+    return Retention(within_s=cursor.child("within").as_duration_s(), **counts)
 
 
 def _convert_schedules(cursor: ConfigCursor) -> tuple[str, str, str]:

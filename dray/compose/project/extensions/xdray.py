@@ -226,7 +226,7 @@ def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
     match key_spec.kind:
         case XDrayValueKind.BOOLEAN:
             _check_boolean(cursor)
-        case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER:
+        case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER | XDrayValueKind.INTEGER_OR_MAPPING:
             _check_number(cursor, key_spec)
         case XDrayValueKind.CHOICE | XDrayValueKind.CHOICE_OR_DURATION:
             _check_choice(cursor, key_spec)
@@ -305,6 +305,9 @@ def _is_positive_duration(value: object) -> bool:
 
 
 def _check_number(cursor: ConfigCursor, key_spec: KeySpec) -> None:
+    if key_spec.kind is XDrayValueKind.INTEGER_OR_MAPPING and isinstance(cursor.value, Mapping):
+        validate_keys(cursor, key_spec.nested_keys)
+        return
     value = _to_number(cursor.value)
     is_integer = isinstance(value, int) and not isinstance(value, bool)
     if not is_integer and (

@@ -13,8 +13,10 @@ from dray.data.backups import (
     find_service_problems,
     merge_backups,
 )
+from dray.data.retention import combine_retentions
 from dray.errors import InvalidRequest
 from dray.model import ONLY_BY_HAND, BackupPolicy, ProjectSpec, ServiceSpec
+from dray.model.retention import split_retention
 from dray.scheduler.planning.jobs.schedule import Schedule
 
 
@@ -51,18 +53,21 @@ def with_merged_backups(
     keys = {volume.key for volume in merged.volumes}
     backups = merge_backups(stored, request, kept_services, keys, is_partial=is_partial)
     if is_revert:  # a lower `keep` would delete backups
-        keep = {policy.volume: policy.keep for policy in stored}
-        backups = tuple(
-            policy
-            if policy.is_opt_out
-            else replace(policy, keep=max(policy.keep, keep.get(policy.volume, 0)))
-            for policy in backups
-        )
+        present = {policy.volume: policy for policy in stored if not policy.is_opt_out}
+        backups = tuple(_raise_retention(policy, present.get(policy.volume)) for policy in backups)
     merged = replace(merged, backups=backups)
     _refuse(find_policy_problems(merged))
     if not is_revert:
         _refuse(_find_conflicts(backups, stored, request, kept_services))
     return merged
+
+
+def _raise_retention(policy: BackupPolicy, present: BackupPolicy | None) -> BackupPolicy:
+    """Return a policy that also keeps what the present one keeps."""
+    if present is None or policy.is_opt_out:
+        return policy
+    keep, keep_tiers = split_retention(combine_retentions(policy.retention, present.retention))
+    return replace(policy, keep=keep, keep_tiers=keep_tiers)
 
 
 def _find_conflicts(

@@ -6,10 +6,12 @@ from dataclasses import replace
 from typing import Final
 
 from dray.compose.project.extensions.schedule import expand_shorthand, schedule_problem
-from dray.compose.schema.xdray_keys import BACKUPS_KEPT_MAX, COPIES_MAX
+from dray.compose.schema.xdray_keys import COPIES_MAX
 from dray.data.replication import LOSS_MAX_S, find_least_loss_s
+from dray.data.retention import find_retention_problem
 from dray.errors import InvalidRequest, ResourceExhausted
 from dray.model import ONLY_BY_HAND, StoreRevision, VolumeSpec
+from dray.model.retention import DEFAULT_KEEP_COUNT
 from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.features.volumes.core.backups.targets import find_target
@@ -80,8 +82,9 @@ def _check_values(snapshot: Snapshot, values: ProtectionDefaults) -> None:
     if values.volume_loss_max_s and not least_s <= values.volume_loss_max_s <= LOSS_MAX_S:
         limits = f"{format_duration(least_s)} to {format_duration(LOSS_MAX_S)}"
         raise _build_error("volume_loss_max_s", f"volume_loss must be `wait`, or from {limits}")
-    if values.backup_keep is not None and not 1 <= values.backup_keep <= BACKUPS_KEPT_MAX:
-        raise _build_error("backup_keep", f"1 to {BACKUPS_KEPT_MAX:,} backups can be kept")
+    count = DEFAULT_KEEP_COUNT if values.backup_keep is None else values.backup_keep
+    if problem := find_retention_problem(count, values.backup_keep_tiers):
+        raise _build_error("backup_keep", f"--backup-keep {problem}")
     if values.backup_target:
         find_target(snapshot, values.backup_target)
     if values.backup_schedule not in (None, ONLY_BY_HAND):

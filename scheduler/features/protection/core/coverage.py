@@ -87,6 +87,7 @@ def _describe(
             backup_target=policy.target,
             backup_schedule=policy.schedule,
             backup_keep=policy.keep,
+            backup_keep_tiers=policy.keep_tiers,
         )
     return _add_group(view, result, data.key, group) if group else result
 

@@ -35,7 +35,9 @@ class ClusterStateBackups:
         self._operations = operations
         self._lock = asyncio.Lock()
 
-    async def back_up(self, target: BackupTargetRecord, on_progress: OnProgress) -> SavedBackup:
+    async def back_up(
+        self, target: BackupTargetRecord, on_progress: OnProgress, *, is_manual: bool = False
+    ) -> SavedBackup:
         """Save the state, encrypted with the target's passphrase, which workers never get.
 
         Raises:
@@ -45,7 +47,7 @@ class ClusterStateBackups:
         async with operations.activity.share(target.name), self._lock:
             started_s = operations.environment.clock.unix_s()
             try:
-                saved = await self._save(target, on_progress)
+                saved = await self._save(target, on_progress, is_manual=is_manual)
             except DrayError as error:
                 await operations.results.record_cluster_backup(target, error)
                 raise
@@ -53,7 +55,9 @@ class ClusterStateBackups:
             await operations.results.record_cluster_backup(target, started_s)
             return saved
 
-    async def _save(self, target: BackupTargetRecord, on_progress: OnProgress) -> SavedBackup:
+    async def _save(
+        self, target: BackupTargetRecord, on_progress: OnProgress, *, is_manual: bool
+    ) -> SavedBackup:
         environment, repositories = self._operations.environment, self._operations.repositories
         if not environment.has_managed_etcd or environment.scratch_directory is None:
             raise FailedPrecondition(
@@ -70,7 +74,7 @@ class ClusterStateBackups:
         async with _write_backup_file(
             environment.scratch_directory / "cluster-backup", passphrase
         ) as path:
-            tags = tag_cluster_backup(environment.mirror.snapshot.cluster)
+            tags = tag_cluster_backup(environment.mirror.snapshot.cluster, is_manual=is_manual)
             job = replace(job, store=FileBackupJob(FILE_NAME, tags))
             await repositories.run(node, job, on_progress, reports.append, _read_file(path))
         if not reports or reports[-1].saved is None:

@@ -22,10 +22,11 @@ from dray.cluster.backup_tags import SnapshotKind, format_tags
 from dray.cluster.verification import CHECKSUMS_VERIFIED, FAILED_START_KEY
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.model import ONLY_BY_HAND, Hook, NodeRecord
+from dray.model.retention import resolve_retention
 from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
 from dray.scheduler.features.volumes.backups.results import ResultStore
 from dray.scheduler.features.volumes.core.backups import catalog
-from dray.scheduler.features.volumes.core.backups.catalog import find_expired
+from dray.scheduler.features.volumes.core.backups.expiry import find_expired
 from dray.scheduler.features.volumes.core.backups.status import find_status
 from dray.scheduler.features.volumes.core.backups.volumes import (
     PolicyVolume,
@@ -76,10 +77,12 @@ class BackupOperations:
         on_saved: Callable[[SavedBackup], None],
         *,
         accepts_size: bool = False,
+        is_manual: bool = False,
     ) -> None:
         """Back up some volumes of one node at one instant, and store the results.
 
-        With `accepts_size`, the backups are not suspect, however small they are.
+        With `accepts_size`, the backups are not suspect, however small they are. With `is_manual`,
+        they never expire.
 
         Raises:
             DrayError: It failed; `on_saved` has got the backups that are complete.
@@ -100,8 +103,8 @@ class BackupOperations:
             try:
                 node = self._find_data_node(snapshot, group[0])
                 job = await self.repositories.prepare_job(target)
-                plan = replace(self._plan_backup(snapshot, group), accepts_size=accepts_size)
-                job = replace(job, back_up=plan)
+                plan = self._plan_backup(snapshot, group, is_manual=is_manual)
+                job = replace(job, back_up=replace(plan, accepts_size=accepts_size))
                 await self.repositories.run(node, job, on_progress, collect)
                 if any(member.name_on_node not in saved for member in group):
                     raise PeerMisbehaved(f"node {node.name} reported no backup")
@@ -120,12 +123,16 @@ class BackupOperations:
         gap = describe_anonymous_database(snapshot, self.repositories.observe_nodes(), volume.key)
         return gap and f"{gap}, which this backup does not contain"
 
-    def _plan_backup(self, snapshot: Snapshot, group: Sequence[PolicyVolume]) -> VolumeBackupJob:
+    def _plan_backup(
+        self, snapshot: Snapshot, group: Sequence[PolicyVolume], *, is_manual: bool
+    ) -> VolumeBackupJob:
         group_tag = f"{self.environment.random_bytes(8).hex()}:{len(group)}" if group[1:] else ""
         sources = tuple(
             BackupSource(
                 volume.name_on_node,
-                catalog.tag_volume_backup(snapshot.cluster, volume, SnapshotKind.VOLUME, group_tag),
+                catalog.tag_volume_backup(
+                    snapshot.cluster, volume, SnapshotKind.VOLUME, group_tag, is_manual=is_manual
+                ),
                 volume.is_external,
             )
             for volume in group
@@ -264,9 +271,11 @@ async def expire_backups(operations: BackupOperations, target: BackupTargetRecor
         }
         expired = find_expired(
             snapshots,
-            {series: volume.policy.keep for series, volume in volumes.items()},
+            {series: volume.policy for series, volume in volumes.items()},
             cluster,
-            cluster_keep=target.spec.cluster_keep,
+            cluster_retention=resolve_retention(
+                target.spec.cluster_keep, target.spec.cluster_keep_tiers
+            ),
             now_unix_s=started_s,
             statuses={
                 series: status

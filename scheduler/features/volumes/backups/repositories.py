@@ -146,7 +146,7 @@ class Activity:
         users_by_target: The number of operations on each target, apart from expiry.
         expiry_tasks: The running expiries, by target. restic needs the repository to itself.
         changed_targets: Targets that got a backup after their last expiry began.
-        full_targets: Targets on which a backup ran out of space since they were last pruned.
+        full_targets: Those that the next expiry prunes: a backup ran out of space, or was deleted.
     """
 
     def __init__(self) -> None:

@@ -13,6 +13,7 @@ from dray.names import RequestId
 from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.application.rpc import Emit, Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.features.volumes.backups.removal import remove_backups
 from dray.scheduler.features.volumes.core.backups import targets
 from dray.scheduler.features.volumes.core.backups.status import describe_targets
 from dray.scheduler.features.volumes.handlers.calls import VolumeHandlers
@@ -24,6 +25,7 @@ from dray.views import (
     BackupCredentials,
     BackupTargetSpec,
     ListBackupTargetsResponse,
+    RemoveBackupsResponse,
     SetBackupTargetResponse,
 )
 
@@ -94,11 +96,21 @@ class TargetHandlers(VolumeHandlers):
 
         return await self._writer.commit_or_dry_run(request, draft)
 
+    @Rpc("RemoveBackups", Right.ADMINISTER, Routing.LEADER)
+    async def remove_backups(self, request: cluster_pb2.RemoveBackupsRequest, emit: Emit) -> None:
+        """Delete backups by their ids."""
+        target = targets.find_target(self._states.current().snapshot, request.target)
+        backups = await remove_backups(
+            self._operations, target, request.backup_ids, dry_run=request.dry_run
+        )
+        emit(RemoveBackupsResponse(backups=backups))
+
     @Rpc("BackUpCluster", Right.ADMINISTER, Routing.LEADER)
     async def back_up_cluster(self, request: cluster_pb2.BackUpClusterRequest, emit: Emit) -> None:
         """Save the cluster's state now."""
         saved = await self._calls.cluster_backups.back_up(
             targets.find_target(self._states.current().snapshot, request.target),
             lambda progress: emit(BackUpClusterResponse(progress=progress)),
+            is_manual=True,
         )
         emit(BackUpClusterResponse(saved=saved))

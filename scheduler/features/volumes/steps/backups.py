@@ -40,6 +40,7 @@ async def back_up(jobs: BackupOperations, attempt: Attempt) -> None:
         attempt.show,
         attempt.report.saved.append,
         accepts_size=attempt.operation.accepts_size,
+        is_manual=not attempt.operation.is_automatic,
     )
     await attempt.finish()
 

@@ -19,6 +19,7 @@ from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.data.backups import find_source_problem, normalize_volume
 from dray.data.kinds import DataKind, classify_path
 from dray.data.replication import find_least_loss_s, find_replication_obstacle
+from dray.data.retention import read_default_retention
 from dray.model import (
     GLOBAL_KINDS,
     BackupPolicy,
@@ -28,6 +29,7 @@ from dray.model import (
     ServiceSpec,
     VolumeSpec,
 )
+from dray.model.retention import DEFAULT_RETENTION, split_retention
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.places import explain_foreign_pool, explain_shared_place
 from dray.scheduler.planning.reconcile.data.users import (
@@ -49,6 +51,8 @@ _INDEXES_MAX: Final = 3  # a preview compares two snapshots, while the leader re
 def overlay_defaults(base: ProtectionDefaults, top: ProtectionDefaults) -> ProtectionDefaults:
     """Return `base` with every value that `top` sets."""
     values = {field.name: getattr(top, field.name) for field in fields(top)}
+    if top.backup_keep is not None:  # a count and tiers are one setting
+        base = replace(base, backup_keep_tiers=None)
     return replace(base, **{name: value for name, value in values.items() if value is not None})
 
 
@@ -217,13 +221,14 @@ def list_backup_policies(snapshot: Snapshot, project: str) -> tuple[BackupPolicy
     if not defaults.backup_target:
         return tuple(policies)
     schedule = expand_shorthand(defaults.backup_schedule or _NO_POLICY.schedule)
-    keep = defaults.backup_keep or _NO_POLICY.keep
+    keep, tiers = split_retention(read_default_retention(defaults) or DEFAULT_RETENTION)
+    policy = BackupPolicy("", defaults.backup_target, schedule, keep=keep, keep_tiers=tiers)
     decided = {normalize_volume(policy.volume) for policy in stored}
     for data in list_data_sources(snapshot, project):
         name = normalize_volume(data.source)
         if name not in decided and not explain_no_backup(snapshot, data):
             decided.add(name)
-            policies.append(BackupPolicy(data.source, defaults.backup_target, schedule, keep=keep))
+            policies.append(replace(policy, volume=data.source))
     return tuple(policies)
 
 

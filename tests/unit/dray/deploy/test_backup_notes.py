@@ -59,7 +59,7 @@ def test_a_removed_policy_is_reported_and_a_kept_one_is_not():
     old = build_project(f"{{type: bind, source: /srv/pg, target: {DATA}, {BACKUP}}}")
     new = build_project(f"/srv/pg:{DATA}")
     assert list_backup_notes(old, new, ()) == [
-        "note: x-dray.backup[/srv/pg]: to offsite (schedule: 0 0 * * *, keep: 14) → not set"
+        "note: x-dray.backup[/srv/pg]: to offsite (schedule: 0 0 * * *, keep: a year) → not set"
     ]
     assert "offsite" not in list_backup_notes(old, new, (), is_confidential=True)[0]
     assert list_backup_notes(old, select_services(old, ["web"]), ("db",)) == []

@@ -9,7 +9,7 @@ import pytest
 
 from dray.deploy.deployment import select_services
 from dray.errors import InvalidRequest, PermissionDenied
-from dray.model import BackupPolicy, Hook, ProjectSpec, ServiceKey
+from dray.model import BackupPolicy, Hook, ProjectSpec, Retention, ServiceKey
 from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.releases import revert_project
 from dray.scheduler.features.sync.core.drift import find_drift, record_service
@@ -107,6 +107,14 @@ def test_a_revert_restores_policies_but_keeps_the_higher_retention(shop):
     shop.apply(replace(newer, backups=(replace(DATA, keep=30, before=None),)))
     shop.snapshot = revert_project(shop.snapshot, "shop", call_as("root")).snapshot_after
     assert shop.backups == (BIND, replace(DATA, keep=30))
+
+
+def test_a_revert_keeps_the_tiers_of_both_releases(shop):
+    """A return to `keep: 7` would delete the months."""
+    newer = load_project(FILE.replace("db:1", "db:2").replace("keep: 7", "keep: {monthly: 12}"))
+    shop.apply(newer)
+    shop.snapshot = revert_project(shop.snapshot, "shop", call_as("root")).snapshot_after
+    assert shop.backups[1].retention == Retention(7, monthly=12)
 
 
 def test_a_changed_policy_is_a_release_of_its_own(shop):

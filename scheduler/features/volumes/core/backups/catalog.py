@@ -1,12 +1,11 @@
-"""Tags snapshots, and selects those to restore and those to expire by their tags."""
+"""Tags snapshots, and selects those to restore by their tags."""
 
 from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
 
 from dray.cluster.backup_instances import list_instance_ids, read_instance_id
 from dray.cluster.backup_jobs import StoredSnapshot
@@ -16,12 +15,7 @@ from dray.errors import InvalidRequest, NotFound
 from dray.model import ClusterRecord
 from dray.restic.selection import select_snapshot
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
-from dray.scheduler.store.core import legacy
-from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import Backup, BackupSelection
-
-BEFORE_RESTORE_RETENTION_S: Final = 30 * 86_400.0
-_FUTURE_S: Final = 86_400.0  # a backup that is further ahead was dated by a wrong clock
 
 Series = tuple[str, str]
 """The project and label of a volume; both are empty for the cluster's state."""
@@ -35,7 +29,7 @@ class _SelectedSnapshot(StoredSnapshot):
 
 
 @dataclass(frozen=True, slots=True)
-class _Entry:
+class Entry:
     """A snapshot with its parsed tags."""
 
     snapshot: StoredSnapshot
@@ -43,6 +37,7 @@ class _Entry:
 
     @property
     def series(self) -> Series:
+        """The volume that it is a backup of."""
         return self.tags.get("project", ""), self.tags.get("volume", "")
 
     @property
@@ -50,32 +45,53 @@ class _Entry:
         """An id that it shares with the backups that must be restored together with it."""
         return self.tags.get("group", self.snapshot.snapshot_id)
 
+    @property
+    def expiring_generation(self) -> str | None:
+        """The generation of the cluster that may expire it; None: a user has made it."""
+        return self.tags.get("automatic", self.tags.get("generation"))
 
-def _parse_entries(snapshots: Iterable[StoredSnapshot]) -> list[_Entry]:
-    return [_Entry(snapshot, parse_tags(snapshot.tags)) for snapshot in snapshots]
-
-
-def _describe_maker(cluster: ClusterRecord) -> dict[str, object]:
-    """Return the tags that identify a cluster; its instance is its generation unless named."""
-    tags: dict[str, object] = {"cluster": cluster.cluster_id, "generation": cluster.generation}
-    instance_id = list_instance_ids(cluster)[-1]
-    return tags if instance_id == str(cluster.generation) else {**tags, "instance": instance_id}
+    def is_complete(self, sizes: Mapping[str, int]) -> bool:
+        """Return whether its whole group is there, given the number of backups of each moment."""
+        return "group" not in self.tags or self.moment.endswith(f":{sizes[self.moment]}")
 
 
-def tag_cluster_backup(cluster: ClusterRecord) -> tuple[str, ...]:
+def parse_entries(snapshots: Iterable[StoredSnapshot]) -> list[Entry]:
+    """Return snapshots with their parsed tags."""
+    return [Entry(snapshot, parse_tags(snapshot.tags)) for snapshot in snapshots]
+
+
+def _describe_maker(cluster: ClusterRecord, *, is_manual: bool) -> dict[str, object]:
+    """Return the tags that identify a cluster, and say whether a user has asked for the backup.
+
+    Release 904913595 has the tag `generation` instead of `manual` or `automatic`. It restores
+    backups without that tag but never expires them, so a rollback of dray deletes none.
+    """
+    return {
+        "cluster": cluster.cluster_id,
+        "instance": list_instance_ids(cluster)[-1],
+        "manual" if is_manual else "automatic": cluster.generation,
+    }
+
+
+def tag_cluster_backup(cluster: ClusterRecord, *, is_manual: bool = False) -> tuple[str, ...]:
     """Return the tags of a backup of the cluster's state."""
-    return format_tags(kind=SnapshotKind.CLUSTER, **_describe_maker(cluster))
+    return format_tags(kind=SnapshotKind.CLUSTER, **_describe_maker(cluster, is_manual=is_manual))
 
 
 def tag_volume_backup(
-    cluster: ClusterRecord, volume: PolicyVolume, kind: SnapshotKind, group: str = ""
+    cluster: ClusterRecord,
+    volume: PolicyVolume,
+    kind: SnapshotKind,
+    group: str = "",
+    *,
+    is_manual: bool = False,
 ) -> tuple[str, ...]:
     """Return the tags of a volume's backup; `group` is "ID:COUNT" if others share its moment."""
     return format_tags(
         kind=kind,
         project=volume.key.project,
         volume=volume.label,
-        **_describe_maker(cluster),
+        **_describe_maker(cluster, is_manual=is_manual),
         copy=int(volume.pin.since_unix_s) if volume.pin else 0,
         **({"group": group} if group else {}),
     )
@@ -95,6 +111,8 @@ def describe_snapshot(snapshot: StoredSnapshot, target: str, cluster: ClusterRec
         is_of_other_cluster=not _is_of_cluster(tags, cluster),
         is_suspect=tags.get("kind") == SnapshotKind.VOLUME and is_suspect(tags),
         warning=snapshot.warning if isinstance(snapshot, _SelectedSnapshot) else "",
+        is_manual="manual" in tags,
+        project=tags.get("project", ""),
     )
 
 
@@ -118,7 +136,7 @@ def select_backup(
     Raises:
         DrayError: There is none, or the choice is ambiguous.
     """
-    entries = _parse_entries(snapshots)
+    entries = parse_entries(snapshots)
     matches = [entry for entry in entries if entry.tags.get("volume") == volume.label]
     hint = f"`dray volume list-backups {volume.display_name}` lists them"
     if not matches:
@@ -138,14 +156,13 @@ def select_backup(
     usable = [
         entry
         for entry in matches
-        if entry.tags.get("kind") == SnapshotKind.VOLUME
-        and ("group" not in entry.tags or entry.moment.endswith(f":{sizes[entry.moment]}"))
+        if entry.tags.get("kind") == SnapshotKind.VOLUME and entry.is_complete(sizes)
     ]
     sources = _list_sources(usable, cluster, volume, f"choose a backup by its id; {hint}")
     suspects = {entry.moment for entry in entries if is_suspect(entry.tags)}
     until_s = math.inf if selection.until_unix_s is None else selection.until_unix_s
 
-    def find_newest(candidates: Iterable[_Entry]) -> StoredSnapshot | None:
+    def find_newest(candidates: Iterable[Entry]) -> StoredSnapshot | None:
         return select_snapshot((entry.snapshot for entry in candidates), until_s)
 
     good = [[entry for entry in source if entry.moment not in suspects] for source in sources]
@@ -174,8 +191,8 @@ def select_backup(
 
 
 def _list_sources(
-    entries: Sequence[_Entry], cluster: ClusterRecord, volume: PolicyVolume, hint: str
-) -> list[list[_Entry]]:
+    entries: Sequence[Entry], cluster: ClusterRecord, volume: PolicyVolume, hint: str
+) -> list[list[Entry]]:
     """Return the backups that a time may select, by instance, in the order of preference.
 
     Those are this instance and then its ancestors, which may have run on beside it. A cluster
@@ -184,7 +201,7 @@ def _list_sources(
     Raises:
         InvalidRequest: There are backups, but it would have to guess.
     """
-    by_maker: defaultdict[tuple[str, str], list[_Entry]] = defaultdict(list)
+    by_maker: defaultdict[tuple[str, str], list[Entry]] = defaultdict(list)
     for entry in entries:
         by_maker[entry.tags.get("cluster", ""), read_instance_id(entry.tags)].append(entry)
     line = [(cluster.cluster_id, instance_id) for instance_id in list_instance_ids(cluster)]
@@ -212,69 +229,3 @@ def find_group_member(
         if (tags.get("group"), tags.get("volume")) == (group, volume.label):
             return snapshot
     return None
-
-
-def find_expired(
-    snapshots: Sequence[StoredSnapshot],
-    keep_by_volume: Mapping[Series, int],
-    cluster: ClusterRecord,
-    *,
-    cluster_keep: int | None,
-    now_unix_s: float,
-    statuses: Mapping[Series, BackupStatus] | None = None,
-) -> list[str]:
-    """Return the ids of the snapshots that are no longer kept.
-
-    Only those of this instance and generation expire: any other may belong to a cluster that still
-    runs. A volume keeps its newest `keep` backups, its newest `keep` good ones, the newest good one
-    of each of its copies, and the last verified one. A backup is good unless one of its group is
-    suspect, or verifications have failed since it was made.
-
-    Args:
-        snapshots: The snapshots of a target, oldest first.
-        keep_by_volume: The policies' `keep`. Other volumes keep everything.
-        cluster_keep: How many backups of the cluster's state are kept; None: all.
-        statuses: The results of the volumes whose verifications count.
-    """
-    maker = (cluster.cluster_id, str(cluster.generation), list_instance_ids(cluster)[-1])
-    expired: list[_Entry] = []
-    by_series: defaultdict[Series, list[_Entry]] = defaultdict(list)
-    for entry in _parse_entries(reversed(snapshots)):
-        tags = entry.tags
-        if (tags.get("cluster"), tags.get("generation"), read_instance_id(tags)) != maker:
-            continue
-        if tags.get("kind") != SnapshotKind.BEFORE_RESTORE:
-            by_series[entry.series].append(entry)
-        elif now_unix_s - entry.snapshot.unix_s > BEFORE_RESTORE_RETENTION_S:
-            expired.append(entry)
-    doubted: set[str] = set()
-    verified: set[str] = set()
-    for series, entries in by_series.items():
-        doubted.update(entry.moment for entry in entries if is_suspect(entry.tags))
-        if statuses and (status := statuses.get(series)) is not None:
-            since_s = status.doubted_since_unix_s or math.inf
-            doubted.update(entry.moment for entry in entries if entry.snapshot.unix_s >= since_s)
-            verified.update(_find_verified(entries, status))
-    for series, entries in by_series.items():
-        is_state = entries[0].tags.get("kind") == SnapshotKind.CLUSTER
-        if (keep := cluster_keep if is_state else keep_by_volume.get(series)) is not None:
-            # One that is dated in the future would otherwise count as the newest for ever.
-            dated = [entry for entry in entries if entry.snapshot.unix_s <= now_unix_s + _FUTURE_S]
-            surplus = _list_surplus(dated, keep, doubted)
-            expired += (entry for entry in surplus if entry.moment not in verified)
-    return [entry.snapshot.snapshot_id for entry in expired]
-
-
-def _find_verified(entries: Sequence[_Entry], status: BackupStatus) -> list[str]:
-    """Return the moment of the last verified backup among some, newest first, if it is there."""
-    backup_id = legacy.find_verified_backup_id(status, (entry.snapshot for entry in entries))
-    return [entry.moment for entry in entries if entry.snapshot.snapshot_id == backup_id]
-
-
-def _list_surplus(entries: Sequence[_Entry], keep: int, doubted: set[str]) -> Iterator[_Entry]:
-    """Yield the backups of one series, newest first, that neither `keep` nor their copy keeps."""
-    good = [entry for entry in entries if entry.moment not in doubted]
-    # Later items win, so that each copy gets its newest good backup, or else its newest.
-    by_copy = {entry.tags.get("copy"): entry for entry in (*entries[::-1], *good[::-1])}
-    kept = {entry.snapshot.snapshot_id for entry in (*good[:keep], *by_copy.values())}
-    return (entry for entry in entries[keep:] if entry.snapshot.snapshot_id not in kept)

@@ -43,6 +43,7 @@ def describe_protected_volumes(
             policy.target,
             policy.schedule,
             running=running.get(volume.key),
+            retention=policy.retention,
         )
         if policy.target not in snapshot.backup_targets:
             yield replace(view, backups=RunHistory(problem=_describe_missing_target(policy.target)))

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.compose.project.extensions.schedule import expand_shorthand
+from dray.data.retention import find_retention_problem
 from dray.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -33,7 +34,6 @@ from dray.views import (
 )
 
 TARGETS_MAX: Final = 20
-KEEP_MAX: Final = 1_000
 PASSPHRASE_CHARS_MIN: Final = 12  # every node can try to guess it from the repository's key file
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 _NAMES_SHOWN_MAX: Final = 5
@@ -56,8 +56,8 @@ def check_target(
         find_node(snapshot, location.node)
     if spec.cluster_schedule:
         Schedule.parse(expand_shorthand(spec.cluster_schedule))
-    if not 1 <= spec.cluster_keep <= KEEP_MAX:
-        raise InvalidRequest(f"1 to {KEEP_MAX:,} backups can be kept, not {spec.cluster_keep}")
+    if problem := find_retention_problem(spec.cluster_keep, spec.cluster_keep_tiers):
+        raise InvalidRequest(f"--cluster-keep {problem}")
     passphrase = credentials.passphrase
     if len(passphrase) < PASSPHRASE_CHARS_MIN:
         raise InvalidRequest(f"the passphrase needs at least {PASSPHRASE_CHARS_MIN} characters")

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.compose.mounts.imported_files import mark_as_imported
+from dray.data.retention import format_retention, parse_retention, write_default_retention
 from dray.errors import InvalidRequest, NotFound
 from dray.model import (
     Availability,
@@ -14,11 +15,13 @@ from dray.model import (
     Mount,
     MountKind,
     ProjectSpec,
+    Retention,
     ServiceMode,
     ServiceModeKind,
     SetOptions,
     VolumeSpec,
 )
+from dray.model.retention import DEFAULT_RETENTION
 from dray.scheduler.commands.core.rules.backups import with_merged_backups
 from dray.scheduler.features.protection.core.changes import apply_change
 from dray.scheduler.features.protection.core.coverage import describe_change
@@ -28,7 +31,10 @@ from dray.scheduler.features.volumes.core.intents import (
     is_conversion_due,
 )
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
-from dray.scheduler.planning.reconcile.data.protection import explain_no_copies
+from dray.scheduler.planning.reconcile.data.protection import (
+    explain_no_copies,
+    list_backup_policies,
+)
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.keys import PROTECTION_KEY
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
@@ -257,6 +263,9 @@ def test_project_defaults_inherit_unset_values_from_the_cluster_defaults():
         {"volume_loss_max_s": float("inf")},
         {"volume_loss_max_s": float("nan")},
         {"backup_keep": 0},
+        {"backup_keep_tiers": Retention()},
+        {"backup_keep_tiers": Retention(daily=-1)},
+        {"backup_keep_tiers": Retention(within_s=float("nan"))},
         {"backup_schedule": ""},
         {"backup_schedule": "61 * * * *"},
         {"backup_target": "unknown"},
@@ -266,6 +275,26 @@ def test_invalid_defaults_are_refused(values):
     """The API has the limits of the keys in a file."""
     with pytest.raises((InvalidRequest, NotFound)):
         protect(plain(), **values)
+
+
+@pytest.mark.parametrize("text", ["3", "14", "default", "within=48h,daily=7,yearly=2"])
+def test_a_projects_keep_replaces_the_clusters_tiers(text):
+    """Without any, the default reaches back a year; a written 14 means 14."""
+    view = protect(plain(), **ALL)
+    assert list_backup_policies(view.snapshot, "shop")[0].retention == DEFAULT_RETENTION
+    view = protect(view, backup_keep_tiers=Retention(monthly=3))
+    own = write_default_retention(ProtectionDefaults(), parse_retention(text))
+    view = protect(
+        view, "shop", backup_keep=own.backup_keep, backup_keep_tiers=own.backup_keep_tiers
+    )
+    assert format_retention(list_backup_policies(view.snapshot, "shop")[0].retention) == text
+
+
+@pytest.mark.parametrize("text", ["", "-1", "dayly=1", "daily=1,daily=2", "daily=x", "within=1y"])
+def test_a_mistyped_keep_is_refused(text):
+    """It must not be read as a smaller one."""
+    with pytest.raises(InvalidRequest):
+        parse_retention(text)
 
 
 def test_a_revert_restores_an_opt_out_of_backups():

@@ -12,8 +12,9 @@ from dray.cluster.backup_jobs import StoredSnapshot
 from dray.cluster.backup_sizes import describe_shrinkage, is_suspect, select_references
 from dray.cluster.backup_tags import SnapshotKind, format_tags, parse_tags
 from dray.errors import InvalidRequest, NotFound
-from dray.model import BackupPolicy, ClusterRecord
+from dray.model import BackupPolicy, ClusterRecord, Retention
 from dray.scheduler.features.volumes.core.backups import catalog
+from dray.scheduler.features.volumes.core.backups.expiry import find_expired
 from dray.scheduler.features.volumes.core.backups.history import is_due, record_failure
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
 from dray.scheduler.planning.jobs.schedule import Schedule
@@ -64,11 +65,16 @@ def select(snapshots, until=None, *, backup_id="", cluster=CLUSTER):
 
 def expire(snapshots, keep, now=100, cluster=CLUSTER, **status):
     """Return the ids that expire if shop/data and shop/wal have this `keep`."""
-    keeps = {("shop", "data"): keep, ("shop", "wal"): keep}
+    keeps = {("shop", name): BackupPolicy(name, "s3", keep=keep) for name in ("data", "wal")}
     statuses = {("shop", "data"): BackupStatus("shop", "shop_data", "", **status)}
     return sorted(
-        catalog.find_expired(
-            snapshots, keeps, cluster, cluster_keep=1, now_unix_s=now, statuses=statuses
+        find_expired(
+            snapshots,
+            keeps,
+            cluster,
+            cluster_retention=Retention(1),
+            now_unix_s=now,
+            statuses=statuses,
         )
     )
 
@@ -77,7 +83,7 @@ def test_the_restic_tag_format_is_stable():
     """Users select by them with plain restic, and later releases must find these backups."""
     assert backup(5, "/srv/my db,1", group="ab:2").tags == (
         *("dray", "kind=volume", "project=shop", "volume=/srv/my%20db%2C1"),
-        *(f"cluster={an_id(1)}", "generation=1", "copy=1", "group=ab:2"),
+        *(f"cluster={an_id(1)}", "instance=1", "automatic=1", "copy=1", "group=ab:2"),
     )
     assert parse_tags(format_tags(volume="/srv/é ~=,"))["volume"] == "/srv/é ~=,"
 
@@ -180,11 +186,19 @@ def test_retention_age_and_clock_skew_boundaries_are_exact():
 def test_a_snapshot_is_described_by_its_tags():
     """Replaced data is never suspect, and a size that is no number is unknown."""
     assert catalog.describe_snapshot(empty(5), "s3", CLUSTER) == Backup(
-        "data5", 5, "data", "s3", "n1", 0, is_suspect=True
+        "data5", 5, "data", "s3", "n1", 0, is_suspect=True, project="shop"
     )
     replaced = backup(5, kind=SnapshotKind.BEFORE_RESTORE, size=0)
     assert catalog.describe_snapshot(replaced, "s3", OTHER) == Backup(
-        "data5", 5, "data", "s3", "n1", 0, is_before_restore=True, is_of_other_cluster=True
+        "data5",
+        5,
+        "data",
+        "s3",
+        "n1",
+        0,
+        is_before_restore=True,
+        is_of_other_cluster=True,
+        project="shop",
     )
     sizes = [backup(5, size=size) for size in ("9" * 18, "9" * 19, "-1")]
     described = [catalog.describe_snapshot(item, "s3", CLUSTER).size_bytes for item in sizes]
@@ -329,7 +343,7 @@ def test_a_recovered_cluster_selects_its_ancestors_backups_but_prefers_its_own()
     chosen = [select(snapshots, until, cluster=second) for until in (1, 2, 3, None)]
     assert chosen == ["data1", "data2", "data3", "data4"]
     assert not catalog.describe_snapshot(snapshots[2], "s3", second).is_of_other_cluster
-    assert catalog.tag_cluster_backup(second)[-2:] == ("generation=5", "instance=r2")
+    assert catalog.tag_cluster_backup(second)[-2:] == ("instance=r2", "automatic=5")
 
 
 def test_a_cluster_keeps_only_its_256_newest_instance_ids():
@@ -371,4 +385,6 @@ def test_failed_backups_are_retried_with_backoff_from_a_minute_to_an_hour():
 def test_a_volume_without_a_policy_keeps_all_backups():
     """Its policy may have been removed by mistake. No results of verifications are needed."""
     snapshots = [backup(1), empty(2), backup(3)]
-    assert catalog.find_expired(snapshots, {}, CLUSTER, cluster_keep=1, now_unix_s=100) == []
+    assert (
+        find_expired(snapshots, {}, CLUSTER, cluster_retention=Retention(1), now_unix_s=100) == []
+    )

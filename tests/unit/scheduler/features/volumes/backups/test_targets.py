@@ -15,6 +15,7 @@ from dray.errors import (
     RevisionConflict,
 )
 from dray.model import BackupPolicy, EventKind, EventLevel, NodeCondition, ProjectSpec, VolumeSpec
+from dray.model.retention import DEFAULT_RETENTION
 from dray.scheduler.features.cluster.core.node_data import find_data_loss
 from dray.scheduler.features.volumes.core.backups import history, status, targets
 from dray.scheduler.planning.jobs.schedule import Schedule
@@ -186,7 +187,7 @@ def test_a_volume_shows_only_the_results_of_its_present_repository(results, expe
     snapshot = replace(store(FAR, data="far"), backup_statuses={DATA: results} if results else {})
     progress = TransferProgress("backing up")
     listed = list(status.describe_protected_volumes(snapshot, "shop", {DATA: progress}))
-    assert listed == [replace(expected, running=progress)]
+    assert listed == [replace(expected, running=progress, retention=DEFAULT_RETENTION)]
     assert not list(status.describe_protected_volumes(snapshot, "bank", {}))
 
 
