@@ -42,6 +42,7 @@ guides/autoscaling | recommendation of the last {time} | scheduler.planning.scal
 guides/autoscaling | `dray scale` holds for {time} | scheduler.planning.scaling.replicas.SCALE_DOWN_WINDOW_S
 guides/autoscaling | the last replica stops after {time} | node.agent.scale_to_zero.IDLE_TIMEOUT_S
 guides/backups | kept for {time}, so you can undo | scheduler.features.volumes.core.backups.expiry.BEFORE_RESTORE_RETENTION_S
+guides/backups | The newest {count} stay in any case | model.retention.DEFAULT_KEEP_COUNT
 guides/backups | it must keep running for {time} | node.features.volumes.backups.health_check.STAY_RUNNING_S
 guides/backups | at most {count} targets | scheduler.features.volumes.core.backups.targets.TARGETS_MAX
 guides/backups | passphrase of at least {count} characters | scheduler.features.volumes.core.backups.targets.PASSPHRASE_CHARS_MIN
@@ -163,7 +164,6 @@ guides/operate-a-cluster | then has another {time} | node.daemon.shutdown.LAST_W
 guides/operate-a-cluster | the handover ends after {time} | node.volumes.handover.SILENCE_TIMEOUT_S
 guides/operate-a-cluster | must connect within {time_words} | scheduler.nodes.core.conditions.NEVER_SEEN_TIMEOUT_S
 guides/operate-a-cluster | It gives up after {count} s | scheduler.features.risks.feature.TIMEOUT_S
-guides/replication | keeps the newest {count} backups | model.backups.BackupPolicy.keep
 guides/replication | or {time} after the previous one stopped | scheduler.features.volumes.core.pause_turns.TURN_MAX_S
 guides/replication | After {time} of waiting | scheduler.features.volumes.core.pause_turns.WAIT_MAX_S
 guides/replication | waits up to {time_words} for the other | scheduler.features.volumes.core.pause_turns.IMAGE_WAIT_MAX_S

@@ -451,6 +451,23 @@ async def test_the_schedule_makes_backups_and_expires_old_ones(monkeypatch):
         assert [int(item.snapshot_id) for item in nodes.snapshots] == [3, 4, 5, 6]
 
 
+async def test_backups_made_by_hand_outlast_keep_until_an_admin_removes_them(monkeypatch):
+    """`keep` is 2. The removal takes the whole group, and its space is freed."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop() as (_, root, nodes):
+        for _ in range(3):
+            await drain(root.back_up_volume("shop", "data"))
+        [plan] = await drain(root.remove_backups("s3", ["00000003"], dry_run=True))
+        assert [(item.volume, item.is_manual) for item in plan.backups] == [
+            ("data", True),
+            ("wal", True),
+        ]
+        assert len(nodes.snapshots) == 6
+        await drain(root.remove_backups("s3", ["00000003"]))
+        await nodes.wait_for(lambda: any(j.expire and j.expire.frees_space for _, j in nodes.jobs))
+        assert [int(item.snapshot_id) for item in nodes.snapshots] == [1, 2, 5, 6]
+
+
 async def test_expiry_of_old_backups_runs_while_a_backup_hook_hangs(monkeypatch):
     """It does not use the repository. The expiry gives way when the hook ends."""
     monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)

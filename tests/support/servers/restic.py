@@ -47,6 +47,13 @@ def write_lock(repository: Path, host: str, process_id: int, *, age_s=0, is_excl
     return _store(repository / "locks", _encrypt(_MASTER_KEY, lock))
 
 
+def write_snapshot(repository: Path, unix_s: float) -> str:
+    """Add a snapshot without data to a repository of `create_repository`; return its id."""
+    time = datetime.datetime.fromtimestamp(unix_s, datetime.UTC)
+    snapshot = {"time": time.isoformat(), "tree": "0" * 64, "paths": ["/data"]}
+    return _store(repository / "snapshots", _encrypt(_MASTER_KEY, snapshot)).name
+
+
 def _encode(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
