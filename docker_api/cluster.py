@@ -112,6 +112,7 @@ class CachedCluster:
                 self._connector = await asyncio.to_thread(self._connector.refresh, host)
             stack = contextlib.AsyncExitStack()
             client = await stack.enter_async_context(self._connector.connect())
+            client.with_values = True  # Docker's clients inspect a spec, and send it back changed
             self._current_client = _SharedClient(client, stack, now_s + _CLIENT_LIFETIME_S)
             if old is not None and not old.active_calls:
                 await old.exit_stack.aclose()

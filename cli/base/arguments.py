@@ -107,7 +107,9 @@ def add_actions(parser: argparse.ArgumentParser, *, required: bool = True) -> An
 def add_show_values_flag(parser: argparse.ArgumentParser) -> None:
     """Add `--show-values` to a command that prints differences."""
     parser.add_argument(
-        "--show-values", action="store_true", help="also print values that look like passwords"
+        "--show-values",
+        action="store_true",
+        help="also print the values of variables, commands and labels",
     )
 
 

@@ -1,7 +1,7 @@
 """Validate a Compose file, and print it in full.
 
 With --deployed, print what a project runs in the cluster instead. The contents of secrets and
-configs are never printed, and environment values only with --show-values.
+configs are never printed, and the values of variables, commands and labels only with --show-values.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import argparse
 import io
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -71,7 +72,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--show-values",
         action="store_true",
-        help="with --deployed: also print environment values, and the password hashes of routes",
+        help="with --deployed: also print the values of variables, commands and labels",
     )
     parser.add_argument(
         "--trust",
@@ -139,7 +140,7 @@ def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitC
     from dray.cli.base.targets import resolve_project
     from dray.cli.workflows.compose.deployed_spec import fetch_deployed_spec
     from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
-    from dray.compose.export import export_project, hide_sensitive_values
+    from dray.compose.export import export_project, mark_hidden_values
 
     if args.quiet or args.check or args.hash is not None or args.no_interpolate:
         raise UsageError(
@@ -148,14 +149,16 @@ def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitC
     if args.names or args.lists_profiles or args.environment:
         raise UsageError("--deployed cannot be combined with services, --profiles or --environment")
     project = args.deployed or resolve_project(args, context)
-    spec, notes = context.call(lambda client: fetch_deployed_spec(client, project))
+    fetch = partial(fetch_deployed_spec, project=project, with_values=args.show_values)
+    spec, notes = context.call(fetch)
     config = export_project(spec)
     if args.services or args.images or args.volumes or args.networks:
         _print_config(config, args, context)
     else:
         config = escape_dollars(config)
-        if not args.show_values and hide_sensitive_values(config):
-            notes.append("environment values and password hashes are hidden; add --show-values")
+        if mark_hidden_values(config):
+            reason = f"you may not deploy {project}" if args.show_values else "add --show-values"
+            notes.append(f"the values of variables, commands and labels are hidden; {reason}")
         if context.settings.output_format is OutputFormat.JSON:
             write_json_or_yaml(config, OutputFormat.JSON, context.out)
         else:

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import argparse
+from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_format_flag, add_show_values_flag, parse_revision
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import add_project_flags, parse_target
+
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.views import DiffRevisionsResponse
 
 EXAMPLES = {
     "dray diff shop/web": "show what the newest revision changed",
@@ -38,11 +43,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.changes import DiffView
 
     name = parse_target(args.service, args, context, has_slot=False)
-    reply = context.call(
-        lambda client: client.diff_revisions(
+
+    async def fetch(client: Client) -> DiffRevisionsResponse:
+        client.with_values = args.show_values
+        return await client.diff_revisions(
             name.project, name.service, args.from_revision, args.to_revision
         )
-    )
+
+    reply = context.call(fetch)
     context.print_result(
         DiffView(reply.from_revision, reply.to_revision, reply.changes, args.show_values)
     )

@@ -340,6 +340,7 @@ async def _apply(
 ) -> int | ClientStep:
     """Apply a project, or a part of it, and wait for it; or return the step that comes first."""
     project = deployment.loaded.project
+    show_values = client.with_values = getattr(args, "show_values", False)
     needs_proxies = False
     if any(service.dray.ingress for service in project.services):
         from dray.cli.workflows.ingress import auto_enable
@@ -365,7 +366,6 @@ async def _apply(
     from dray.cli.workflows.wait import deployed
     from dray.views.text import change_lines
 
-    show_values = getattr(args, "show_values", False)
     if args.dry_run:
         return _print_dry_run_plan(context, project, reply, show_values=show_values)
     proxies = await auto_enable.start_proxies(client, context) if needs_proxies else None

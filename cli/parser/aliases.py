@@ -95,11 +95,11 @@ def _skip_flags(words: Sequence[str], index: int) -> int:
 def raise_unknown_arguments(verb: str, unknown: Sequence[str]) -> NoReturn:
     """Raise a usage error that suggests dray's equivalent of the flags, if it has one."""
     from dray.cli.parser.foreign_command_hints import hint_for_unknown_flags
-    from dray.utils.secret_text import HIDDEN, hide_command
+    from dray.utils.secret_text import HIDDEN, hide_secrets
 
     if verb == "secrets":  # a surplus argument is most likely the value
         unknown = [word if word.startswith("--") else HIDDEN for word in unknown]
     raise UsageError(
-        f"unrecognized arguments: {hide_command(unknown)}",
+        f"unrecognized arguments: {hide_secrets(' '.join(unknown))}",
         hint=hint_for_unknown_flags(verb, unknown),
     )

@@ -213,7 +213,7 @@ class DiffView:
     from_revision: int
     to_revision: int
     changes: Sequence[SpecChange]
-    show_values: bool = False  # also those that look like secrets
+    show_values: bool = False  # also confidential ones
 
     def table(self) -> Table:
         """Return one row per difference."""
@@ -224,7 +224,7 @@ class DiffView:
                 if change.path == RESTART_PATH
                 else (
                     change.path,
-                    *((change.before, change.after) if self.show_values else mask_change(change)),
+                    *mask_change(change, show_values=self.show_values),
                     "replaced" if change.replaces_tasks else "kept",
                 )
                 for change in self.changes

@@ -45,10 +45,9 @@ from dray.cli.workflows.storage.inventory import (
     fetch_replicated_volumes,
 )
 from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
-from dray.compose.export import export_project, hide_sensitive_values
+from dray.compose.export import export_project, mark_hidden_values
 from dray.errors import NotFound
 from dray.model import JOB_KINDS, EventKind, EventLevel, ProjectSpec
-from dray.utils.secret_text import hide_in_document
 from dray.views import LogLine, LogQuery, Node, Run, Service, StoredVolume
 
 REPLICAS_MAX: Final = 50  # a service's graphs and revisions are below them
@@ -273,10 +272,8 @@ async def _load_spec(sources: PageDataSources, selection: Selection) -> Values:
 
 
 def _format_spec(spec: ProjectSpec) -> list[str]:
-    config = escape_dollars(
-        {key: hide_in_document(part) for key, part in export_project(spec).items()}
-    )
-    hide_sensitive_values(config)
+    config = escape_dollars(export_project(spec))
+    mark_hidden_values(config)
     return dump_config_yaml(config, escape=False).splitlines()
 
 

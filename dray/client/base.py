@@ -27,6 +27,7 @@ class ClientCore:
         clock: Measures the time and waits.
         rng: Draws jitter.
         ids: Generates request ids.
+        with_values: Whether calls ask for confidential values, such as those of variables.
     """
 
     def __init__(
@@ -62,6 +63,7 @@ class ClientCore:
             hosts, tls, insecure=insecure, clock=self.clock, rng=self.rng, limits=limits
         )
         self.ids = RandomIds(random.SystemRandom().getrandbits)
+        self.with_values = False
         self.cluster_id: ClusterId | None = None
         self.scheduler_addresses: tuple[str, ...] = ()  # as of the last response
         self.public_addresses: tuple[str, ...] = ()  # likewise
@@ -93,6 +95,7 @@ class ClientCore:
             for_task=self._on_behalf_of_task_id,
             web_session=self._web_session,
             wire_minor=WIRE_MINOR,
+            with_values=self.with_values,
         )
 
     def note(self, header: views.ResponseHeader | None) -> None:

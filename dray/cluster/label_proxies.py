@@ -15,6 +15,8 @@ from dray.model import GLOBAL_KINDS, ServiceSpec
 
 SCOPE_LABEL: Final = "docker-api.dray.containers"
 """A container label that overrides the detection: `cluster` or `node`."""
+ROUTING_VARIABLES: Final = ("VIRTUAL_HOST", "LETSENCRYPT_HOST", "ACME_HOST")
+"""The variables by which nginx-proxy and its companion recognize their containers."""
 
 _PROXY_NAME: Final = re.compile(
     r"traefik|caddy|caddy-docker-proxy|nginx-proxy|docker-?gen|acme-companion"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
 from dray.cluster.port_ranges import expand_ports
@@ -53,6 +53,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.units import format_bytes, format_cpus, format_duration
+from dray.utils.secret_text import HIDDEN
 from dray.views.text import format_ports
 
 _Config: TypeAlias = dict[str, Any]
@@ -139,28 +140,16 @@ def _restore_local_paths(project: ProjectSpec) -> ProjectSpec:
     return dataclasses.replace(project, services=tuple(services))
 
 
-def hide_sensitive_values(config: _Config) -> int:
-    """Replace environment values and the password hashes of routes in place; return how many."""
+def mark_hidden_values(config: _Config | list[Any]) -> int:
+    """Replace hidden values in place, so that the file cannot be deployed; return how many."""
     count = 0
-    for values in _find_sensitive_mappings(config):
-        hidden = {name: HIDDEN_VALUE_PLACEHOLDER for name, value in values.items() if value}
-        values.update(hidden)
-        count += len(hidden)
+    for key, value in config.items() if isinstance(config, dict) else enumerate(config):
+        if isinstance(value, dict | list):
+            count += mark_hidden_values(value)
+        elif value == HIDDEN:
+            config[key] = HIDDEN_VALUE_PLACEHOLDER  # type: ignore[index]
+            count += 1
     return count
-
-
-def _find_sensitive_mappings(config: _Config) -> Iterator[_Config]:
-    volumes = list(config.get("volumes", {}).values())
-    for service in config["services"].values():
-        volumes += service.get("volumes", ())
-        for owner in (service, *service.get("post_start", ()), *service.get("pre_stop", ())):
-            yield owner.get("environment", {})
-        for route in service.get("x-dray", {}).get("ingress", ()):
-            yield route.get("users", {})
-    for volume in volumes:
-        backup = volume.get("x-dray", {}).get("backup") or {}
-        for key in ("before", "after"):
-            yield backup.get(key, {}).get("environment", {})
 
 
 # --- values ---

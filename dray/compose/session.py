@@ -109,7 +109,7 @@ class LoadSession:
         self.local_sources: set[str] = set()
         self._user_directories: set[str] = set()  # values of $HOME and $PWD, once they are used
         self.env_warnings: dict[Problem, None] = {}
-        self.redactor = Redactor(name for name, _ in request.environment)
+        self.redactor = Redactor()
         self._file_system = files
         self._total_bytes_read = 0
         self._optional_file_cache: dict[tuple[str, int], bytes | None] = {}

@@ -20,17 +20,21 @@ from dray.utils.timeouts import cancel_and_wait
 REFRESH_INTERVAL_S: Final = 600.0
 
 
-def connect(context: str | None = None, *, host: str | None = None) -> SyncComposeClient:
+def connect(
+    context: str | None = None, *, host: str | None = None, with_values: bool = False
+) -> SyncComposeClient:
     """Return a blocking client of the cluster that the `dray` command would use.
 
     Close it, or use it as a context manager. See `connect_async` for the arguments.
     """
-    return SyncComposeClient.from_connection(connect_async(context, host=host))
+    return SyncComposeClient.from_connection(
+        connect_async(context, host=host, with_values=with_values)
+    )
 
 
 @contextlib.asynccontextmanager
 async def connect_async(
-    context: str | None = None, *, host: str | None = None
+    context: str | None = None, *, host: str | None = None, with_values: bool = False
 ) -> AsyncIterator[ComposeClient]:
     """Yield a client of the cluster that the `dray` command would use, and close it afterwards.
 
@@ -39,6 +43,8 @@ async def connect_async(
     Args:
         context: The name of a saved context, like `--context`; None: the current one.
         host: Scheduler addresses with commas between them, like `--host`.
+        with_values: Ask for the values of variables, commands and labels, like `--show-values`.
+            Without them, a spec that was read cannot be applied again.
 
     Raises:
         DrayError: There is no such context, a setting is wrong, or the login has expired.
@@ -46,6 +52,7 @@ async def connect_async(
     settings = await asyncio.to_thread(ConnectionSettings.load, {"context": context, "host": host})
     async with open_connection(settings, client_type=ComposeClient) as client:
         assert isinstance(client, ComposeClient)
+        client.with_values = with_values
         await _refresh_certificate(client, settings)  # a short script would not wait for a task
         refreshing = asyncio.create_task(_refresh_periodically(client, settings))
         try:

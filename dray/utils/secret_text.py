@@ -1,21 +1,22 @@
-"""Hides values that look like secrets in output for people, which ends up in CI logs and chats.
+"""Hides secrets in the output of other programs, which dray quotes in CI logs and chats.
 
-A value is hidden if its name suggests a secret. Any other text keeps all but the passwords in its
-URLs, assignments, headers and command-line options. The functions are pure, and take linear time.
+Known values, such as those of a task's variables, are hidden wherever they occur. Any other text
+keeps all but the passwords in its URLs, assignments, headers and command-line options. Specs are
+not guessed at: see `dray.cluster.confidential`. The functions are pure, and take linear time.
 """
 
 from __future__ import annotations
 
-import itertools
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 HIDDEN: Final = "(hidden)"
+"""Stands for a value. Schedulers refuse it in a confidential field, so it is never stored."""
 # Keys of a service whose values are shown even if others may come from an encrypted env file.
 PUBLIC_PATHS: Final = ("image", "deploy.replicas", "deploy.resources", "secrets", "configs")
 _KNOWN_LENGTH_MIN: Final = 6  # characters; a shorter value would match ordinary words
-_KNOWN_VALUES_MAX: Final = 200
+_KNOWN_VALUES_MAX: Final = 1000
 
 _NAME_WORD: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
 _SECRET_WORD: Final = re.compile(
@@ -28,9 +29,6 @@ _SECRET_LAST_WORD: Final = re.compile(r".*(?:keys?|auth)|cookie|jwt|pat|sig|sign
 _HARMLESS_LAST_WORD: Final = re.compile(
     r"file|path|dir|name|ttl|timeout|lifetime|expiry|expiration|length|enabled|stdin|method|type"
     r"|rule|port|middlewares|entrypoints"
-)
-_NAMED_SECTIONS: Final = frozenset(
-    {"environment", "labels", "annotations", "options", "driver_opts", "headers"}
 )
 _SWITCHES: Final = frozenset({"", "true", "false", "yes", "no", "on", "off", "none"})
 
@@ -68,7 +66,7 @@ _OPTIONS_BY_PROGRAM: Final = tuple(
 )
 
 
-def is_secret_name(name: str) -> bool:
+def _is_secret_name(name: str) -> bool:
     """Return whether the name of a variable, label or option suggests a secret."""
     words = [word.lower() for word in _NAME_WORD.findall(name[-256:])]
     if not words or _HARMLESS_LAST_WORD.fullmatch(words[-1]) or words[0] in ("max", "min"):
@@ -81,27 +79,16 @@ def is_secret_name(name: str) -> bool:
 
 
 def hide_value(name: str, value: str) -> str:
-    """Return a named value, hidden as a whole or without the secrets inside it."""
-    if value.lower() not in _SWITCHES and is_secret_name(name):
+    """Return a build argument for the output of its build: hidden whole, or without its secrets."""
+    if value.lower() not in _SWITCHES and _is_secret_name(name):
         return HIDDEN
     return hide_secrets(value)
 
 
-def list_secret_values(environment: Iterable[tuple[str, str]], files: Iterable[str]) -> list[str]:
-    """Return what a container's output must not show.
-
-    A password that is also the value of a harmless variable, as "postgres" often is, is left out.
-
-    Args:
-        files: The contents of its secrets; programs log them line by line.
-    """
-    values, harmless = {line.strip() for text in files for line in text.splitlines()}, set[str]()
-    for name, value in environment:
-        if is_secret_name(name):
-            values.update(line.strip() for line in value.splitlines())
-        else:
-            harmless.add(value)
-    known = (value for value in values - harmless if len(value) >= _KNOWN_LENGTH_MIN)
+def list_secret_values(texts: Iterable[str]) -> list[str]:
+    """Return what output must not show of variables' values and secrets: each of their lines."""
+    lines = {line.strip() for text in texts for line in text.splitlines()}
+    known = (line for line in lines if len(line) >= _KNOWN_LENGTH_MIN)
     return sorted(known, key=lambda value: (len(value), value))[:_KNOWN_VALUES_MAX]
 
 
@@ -122,37 +109,6 @@ def hide_in_quotes(message: str, texts: Iterable[str]) -> str:
     for text in texts:
         message = message.replace(text, hide_secrets(text))
     return message
-
-
-def hide_command(words: Sequence[str]) -> str:
-    """Return a command as one line; unlike in a text, a password with spaces is one argument."""
-    shown = []
-    for previous, word in itertools.pairwise(("", *words)):
-        option, equals, value = word.partition("=")
-        if previous.startswith("-") and "=" not in previous and is_secret_name(previous):
-            shown.append(word if word.startswith("--") else hide_value(previous, word))
-        elif equals and option.startswith("-"):
-            shown.append(f"{option}={hide_value(option, value)}")
-        else:
-            shown.append(word)
-    return hide_secrets(" ".join(shown))
-
-
-def hide_in_document(value: object, parent: str = "") -> object:
-    """Return a Compose document, or the part below the key `parent`, without its secrets."""
-    if isinstance(value, dict):
-        return {
-            key: hide_value(key, item)
-            if parent in _NAMED_SECTIONS and isinstance(item, str)
-            else hide_in_document(item, key)
-            for key, item in value.items()
-        }
-    if not isinstance(value, list):
-        return hide_secrets(value) if isinstance(value, str) else value
-    if all(isinstance(item, str) for item in value):
-        line = hide_command(value)
-        return value if line == " ".join(value) else line
-    return [hide_in_document(item) for item in value]
 
 
 def hide_secrets(text: str) -> str:
@@ -186,7 +142,7 @@ def _hide_named_values(text: str) -> str:
     parts, done = [], 0
     for match in _NAME_PATTERN.finditer(text):
         name, separator = match.groups()
-        if match.start() < done or not _is_assignment(name, separator) or not is_secret_name(name):
+        if match.start() < done or not _is_assignment(name, separator) or not _is_secret_name(name):
             continue
         is_query = text[match.start() - 1 : match.start()] in ("?", "&")
         if not separator.strip() and text.startswith("-", match.end()):

@@ -35,11 +35,12 @@ class SpecChange:
         path: Path of the field in the words of the Compose file: "deploy.replicas",
             "environment.TOKEN".
         before: The field's old value, as YAML, at most 1,024 characters; empty: it was not set. It
-            may be a password in `environment`, but never the content of a Compose secret.
+            has confidential values only for `with_values`, and never the content of a Compose
+            secret.
         after: The field's new value, in the same form as `before`.
         replaces_tasks: The difference replaces running tasks.
-        masked_before: `before` for people, with what looks like a secret hidden; empty: neither
-            value has any.
+        masked_before: `before` without confidential values, whoever asks; empty: neither value has
+            any.
         masked_after: Like `masked_before`, but for `after`.
     """
 

@@ -28,9 +28,6 @@ if TYPE_CHECKING:
 _RESOURCE_SECTIONS: Final = ("networks.", "volumes.", "configs.", "secrets.")
 _WORD_BY_PRESENCE: Final = {("", "there"): "added", ("there", "removed"): "removed"}
 _MOUNT_PATH: Final = re.compile(r"^volumes\.(/.*)(\.(?:source|type|read_only))$")
-_NAMED_VALUE_PATH: Final = re.compile(
-    r"\b(?:environment|labels|annotations|options|driver_opts)\.(.+)"
-)
 CRASH_LOOP_LABEL: Final = "crash-loop"
 RESTART_PATH: Final = "x-dray restart"  # of a change that only asks for new tasks, in JSON
 RESTART_TEXT: Final = "new containers were requested"
@@ -195,7 +192,7 @@ def change_lines(
 ) -> list[str]:
     """Return a line per changed service, followed by a line for each of its differences.
 
-    Values that look like secrets are hidden, unless `show_values` is set.
+    Confidential values are hidden, unless `show_values` is set.
     """
     lines: list[str] = []
     for change in changes:
@@ -213,7 +210,7 @@ def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
     """Return one difference as a line: "image: a → b"."""
     if change.path == RESTART_PATH:
         return RESTART_TEXT
-    old, new = (change.before, change.after) if show_values else mask_change(change)
+    old, new = mask_change(change, show_values=show_values)
     if (old, new) in _WORD_BY_PRESENCE and change.path.startswith(_RESOURCE_SECTIONS):
         return f"{change.path}: {_WORD_BY_PRESENCE[old, new]}"
     if old != new and old.split() == new.split():  # only quoting shows what differs
@@ -226,15 +223,13 @@ def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
     return f"{path}: {before}{after}"
 
 
-def mask_change(change: SpecChange) -> tuple[str, str]:
-    """Return the values before and after a change, with what looks like a secret hidden."""
-    from dray.utils.secret_text import HIDDEN, hide_value  # its patterns would slow every start
+def mask_change(change: SpecChange, *, show_values: bool = False) -> tuple[str, str]:
+    """Return the values before and after a change; confidential parts only with `show_values`."""
+    from dray.utils.secret_text import HIDDEN  # compiling its patterns would slow every start
 
     before, after = change.masked_before, change.masked_after
-    if not (before or after):  # the scheduler masks only the values of some fields
-        named = _NAMED_VALUE_PATH.search(change.path)
-        name = named[1] if named else ""
-        before, after = hide_value(name, change.before), hide_value(name, change.after)
+    if show_values or not (before or after):
+        before, after = change.before, change.after
     if before != after or HIDDEN not in after:
         return before, after
     is_single = after.count(HIDDEN) == 1

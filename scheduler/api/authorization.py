@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeAlias
@@ -17,6 +18,7 @@ from dray.model import SlotKey
 from dray.names import ID_BYTES, TaskId, id_text
 from dray.scheduler.access.callers import read_peer_host
 from dray.scheduler.access.core.permissions import Caller, Rule, has_lost_rights
+from dray.scheduler.api.confidential import refuse_hidden_values
 from dray.scheduler.api.response_filter import filter_errors
 from dray.scheduler.application.feature import Application
 from dray.scheduler.application.rpc import CURRENT_CALL, AuthorizedCall, Routing, Rpc
@@ -88,7 +90,8 @@ class CallAuthorizer:
             PermissionDenied: The caller may not make this call.
             DrayError: The client means another cluster, or it or the leader is too old.
         """
-        fields = extract_request_fields(request, project_of_request(request))
+        named = project_of_request(request)
+        fields = extract_request_fields(request, named)
         environment = self._environment
         with log_summary_line(
             environment.log,
@@ -108,14 +111,17 @@ class CallAuthorizer:
             _check_cluster_id(environment.mirror.snapshot, request.header.cluster_id)
             _check_versions(environment.mirror.snapshot, request.header)
             _authorize_request(caller, rpc, request)
+            refuse_hidden_values(request)
 
             def authorize_late(project: str) -> None:
                 assert project
                 assert rpc.routing is Routing.LOCAL
                 line.fields["project"] = project
                 rpc.authorize(self._authenticate(request, context, line), project)
+                CURRENT_CALL.set(replace(CURRENT_CALL.get(), project=project))
 
-            CURRENT_CALL.set(AuthorizedCall(caller, read_peer_host(context), authorize_late))
+            address = read_peer_host(context)
+            CURRENT_CALL.set(AuthorizedCall(caller, address, authorize_late, request.header, named))
             if rechecks is not None:
                 environment.log.info("stream opened", **line.fields)
                 if _is_scheduler(caller):

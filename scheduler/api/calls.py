@@ -70,7 +70,7 @@ class Endpoint:
         """Return a response without what the caller may not see; the call must be authorized."""
         try:
             snapshot = self._app.environment.mirror.snapshot
-            filter_response(self._rpc, response, CURRENT_CALL.get().caller, snapshot)
+            filter_response(self._rpc, response, CURRENT_CALL.get(), snapshot)
         except DrayError as error:
             await abort_call(context, error)
         return response

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import cache
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -17,11 +16,11 @@ from google.protobuf.message import Message
 from dray.errors import DrayError
 from dray.images import full_name
 from dray.model import EventKind
-from dray.scheduler.access.core.permissions import Caller, may_change, sees_only_own_projects
+from dray.scheduler.access.core.permissions import Caller, sees_only_own_projects
 from dray.scheduler.access.core.visibility import TenantScope
-from dray.scheduler.application.rpc import Rpc
+from dray.scheduler.api.confidential import hide_values
+from dray.scheduler.application.rpc import AuthorizedCall, Rpc
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import Role
 
 _EVENT_KIND_BY_NUMBER: Final = {kind.value: kind for kind in EventKind}
 # The project of each type of list item that belongs to one.
@@ -78,18 +77,15 @@ _DIAGNOSTIC_FIELDS: Final = frozenset(
 # The tenant's own data, which stays unchanged.
 _VERBATIM_TYPES: Final = frozenset({"IngressRoute", "LogLine", "ProjectSpec", "ServiceRecord"})
 
-_HIDDEN: Final = "hidden"  # not a valid hash, so applying such a spec is refused
-_ROUTE_TYPE: Final = "IngressRoute"
 
-
-def filter_response(rpc: Rpc, response: Any, caller: Caller, snapshot: Snapshot) -> None:
+def filter_response(rpc: Rpc, response: Any, call: AuthorizedCall, snapshot: Snapshot) -> None:
     """Edit a response in place, so that it has only what the caller may see.
 
     Raises:
         DrayError: The caller may see none of it.
     """
-    _hide_password_hashes(response, caller)
-    user = caller.user
+    hide_values(response, call)
+    user = call.caller.user
     if user is None or not sees_only_own_projects(user):
         return
     scope = TenantScope(user, snapshot)
@@ -170,43 +166,3 @@ def _hide_image_names(images: Iterable[Any], scope: TenantScope) -> None:
     for image in images:
         for names in (image.tags, image.digests):
             names[:] = [name for name in names if full_name(name) in scope.images]
-
-
-def _hide_password_hashes(response: Any, caller: Caller) -> None:
-    """Hide routes' hashes from callers who may not change them: a hash can be cracked offline."""
-    user = caller.user
-    is_read_only = caller.task_access is not None and caller.task_access.is_read_only
-    if user is None or (user.role is Role.ADMIN and not is_read_only):
-        return
-    for project, route in _find_routes(response, ""):
-        if is_read_only or not may_change(user, project):
-            for account in route.users:
-                account.value = _HIDDEN
-
-
-def _find_routes(message: Any, project: str) -> Iterator[tuple[str, Any]]:
-    """Yield the routes in a message, each with its project."""
-    match message.DESCRIPTOR.name:
-        case "ProjectSpec":
-            project = message.name
-        case "ServiceRecord":
-            project = message.project
-        case "RouteStatus":
-            project = message.service.project
-        case name if name == _ROUTE_TYPE:
-            yield project, message
-    for field in _list_fields_with_routes(message.DESCRIPTOR):
-        value = getattr(message, field.name)
-        for child in value if field.is_repeated else (value,):
-            yield from _find_routes(child, project)
-
-
-@cache
-def _list_fields_with_routes(descriptor: Any) -> tuple[Any, ...]:
-    """Return the fields of a type that can hold a route; the API has no recursive types."""
-    return tuple(
-        field
-        for field in descriptor.fields
-        if (nested := field.message_type) is not None
-        and (nested.name == _ROUTE_TYPE or _list_fields_with_routes(nested))
-    )

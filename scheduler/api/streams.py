@@ -8,7 +8,7 @@ import dataclasses
 import inspect
 from collections.abc import AsyncGenerator, AsyncIterator
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import grpc
 from google.protobuf.message import Message
@@ -18,6 +18,7 @@ from dray.errors import DrayError, InvalidRequest, NotLeader, Unavailable
 from dray.scheduler.access.callers import guard_stream
 from dray.scheduler.api.authorization import Rechecks
 from dray.scheduler.api.calls import Endpoint, abort_call
+from dray.scheduler.api.confidential import may_hold_values, refuse_hidden_values
 from dray.scheduler.application.rpc import Routing
 from dray.scheduler.state.core.interfaces import LeaderInfo
 from dray.scheduler.state.environment import response_header
@@ -120,6 +121,8 @@ class StreamEndpoint(Endpoint):
             first = await _read_opening_message(requests)
             with self._authorizer.authorize_and_log(rpc, first.open, context, rechecks):
                 if (leader := await self._route(first.open)) is None:
+                    if may_hold_values(self.descriptor.input_type):
+                        requests = _CheckedRequests(requests)
                     responses = self._handler(first.open, requests)
                 else:
                     responses = peers.forward_bidirectional(rpc.method, first, requests, leader)
@@ -166,6 +169,21 @@ class StreamEndpoint(Endpoint):
             )
         await self._app.states.update_index()
         return leader
+
+
+class _CheckedRequests:
+    """The later messages of a stream, which are checked for hidden values like its first."""
+
+    def __init__(self, requests: AsyncIterator[Any]) -> None:
+        self._requests = requests
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        request = await anext(self._requests)
+        refuse_hidden_values(request)
+        return request
 
 
 async def _read_opening_message(requests: AsyncIterator[Any]) -> Any:

@@ -79,11 +79,15 @@ class AuthorizedCall:
     Attributes:
         address: The IP address that it came from; empty: unknown.
         authorize_project: Authorizes and logs it for a project that its handler has determined.
+        header: The header of its request.
+        project: The project that its request names; empty: none.
     """
 
     caller: Caller
     address: str
     authorize_project: Callable[[str], None]
+    header: Any
+    project: str
 
 
 CURRENT_CALL: Final = ContextVar[AuthorizedCall]("call")  # gRPC runs each call in its own task

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from dray.cluster.confidential import hide_confidential
 from dray.model import ProjectSpec
 from dray.views import RolloutState
 
@@ -15,12 +17,15 @@ if TYPE_CHECKING:
 _ROLLBACK_STATES: Final = (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK)
 
 
-async def fetch_deployed_spec(client: Client, project: str) -> tuple[ProjectSpec, list[str]]:
+async def fetch_deployed_spec(
+    client: Client, project: str, *, with_values: bool = False
+) -> tuple[ProjectSpec, list[str]]:
     """Return a project's spec, and a note for each service whose last update did not complete.
 
     After an automatic rollback the stored spec is the failed revision, so the revision that the
     tasks returned to takes its place.
     """
+    client.with_values = with_values
     spec = (await client.get_project(project)).spec
     assert spec is not None
     services = {service.name: service for service in spec.services}
@@ -47,4 +52,6 @@ async def fetch_deployed_spec(client: Client, project: str) -> tuple[ProjectSpec
                 f"{rollout.updated} of {rollout.total} tasks are updated"
             )
         notes.append(f"{name} {state} (see `dray diff {project}/{name} {old} {new}`)")
-    return replace(spec, services=tuple(services.values())), notes
+    spec = replace(spec, services=tuple(services.values()))
+    # A scheduler of the previous release hides nothing.
+    return spec if with_values else await asyncio.to_thread(hide_confidential, spec), notes

@@ -19,6 +19,8 @@ from dray.errors import NotFound
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
+    from dray.cli.views.compose.containers import Container
+    from dray.client import Client
 
 
 def select_project(args: argparse.Namespace, context: Context) -> tuple[str, list[str]]:
@@ -49,7 +51,12 @@ def print_containers(args: argparse.Namespace, context: Context) -> ExitCode:
 
         local = load_local_project(args, context, project)
         names = [spec.name for spec in local.project.services] if local else []
-    containers = context.call(lambda client: fetch_containers(client, project, names))
+
+    async def fetch(client: Client) -> list[Container]:
+        client.with_values = True  # Compose lists commands and labels
+        return await fetch_containers(client, project, names)
+
+    containers = context.call(fetch)
     warn_if_unknown(context, containers)
     if args.status:
         containers = [item for item in containers if item.state in args.status]

@@ -17,7 +17,7 @@ from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import JOB_KINDS, AttemptState, Hook
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import ExecStart, RunOptions, RunServiceResponse, Task, TaskTarget
-lazy from dray.utils.secret_text import hide_command
+lazy from dray.cluster.confidential import describe_hook
 
 if TYPE_CHECKING:
     from dray.cli.base.context import Context
@@ -198,7 +198,7 @@ class _RunSession:
         if not self._run.is_from_files or spec.mode.kind in JOB_KINDS:  # a node runs those of a job
             return
         for hook in spec.task.container.post_start:
-            name = f"post_start `{hide_command(hook.command)}`"
+            name = f"post_start `{describe_hook(hook)}`"
             try:
                 status = await self._run_hook(hook)
                 failure = f"exit code {status}"

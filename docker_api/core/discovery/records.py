@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Final, TypeAlias
 
+from dray.cluster.label_proxies import ROUTING_VARIABLES
 from dray.cluster.port_ranges import expand_short_ranges
 from dray.docker_api.core.names import ProjectResources, add_stack_label
 from dray.model import GLOBAL_KINDS, AttemptState, Health, NetworkMode, ServiceSpec
@@ -22,8 +23,6 @@ from dray.views import ImageConfig, SlotState, Task
 
 _PORT_RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/([a-z]+))?")
 _PORTS_PER_RANGE_MAX: Final = 256
-# The variables by which nginx-proxy and its companion recognize their containers.
-_ROUTING_VARIABLES: Final = ("VIRTUAL_HOST", "LETSENCRYPT_HOST", "ACME_HOST")
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,7 +205,7 @@ def encode_containers(containers: TaskContainers) -> bytes:
     """Serialize containers for the node's disk, without environments that no route needs."""
     stored = [
         container
-        if any(variable.startswith(_ROUTING_VARIABLES) for variable in container.environment)
+        if any(variable.startswith(ROUTING_VARIABLES) for variable in container.environment)
         else replace(container, environment=[])
         for container in containers.values()
     ]

@@ -2195,15 +2195,15 @@ class SpecChange(_message.Message):
     path: _builtins.str
     """Path of the field in the words of the Compose file: "deploy.replicas", "environment.TOKEN"."""
     before: _builtins.str
-    """The field's old value, as YAML, at most 1,024 characters; empty: it was not set. It may be a
-    password in `environment`, but never the content of a Compose secret.
+    """The field's old value, as YAML, at most 1,024 characters; empty: it was not set. It has
+    confidential values only for `with_values`, and never the content of a Compose secret.
     """
     after: _builtins.str
     """The field's new value, in the same form as `before`."""
     replaces_tasks: _builtins.bool
     """The difference replaces running tasks."""
     masked_before: _builtins.str
-    """`before` for people, with what looks like a secret hidden; empty: neither value has any."""
+    """`before` without confidential values, whoever asks; empty: neither value has any."""
     masked_after: _builtins.str
     """Like `masked_before`, but for `after`."""
     def __init__(

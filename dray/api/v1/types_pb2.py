@@ -24,31 +24,31 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17\x64ray/api/v1/types.proto\x12\x0b\x64ray.api.v1\"(\n\nStringPair\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\x1b\n\nStringList\x12\r\n\x05items\x18\x01 \x03(\t\"\x95\x01\n\rRequestHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x14\n\x0c\x66orwarded_by\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63\x61ller\x18\x04 \x01(\t\x12\x10\n\x08\x66or_task\x18\x05 \x01(\x0c\x12\x13\n\x0bweb_session\x18\x06 \x01(\t\x12\x12\n\nwire_minor\x18\x07 \x01(\x05\"\xd8\x01\n\x0eResponseHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x12\n\ngeneration\x18\x02 \x01(\x03\x12\x16\n\x0estore_revision\x18\x03 \x01(\x03\x12\x14\n\x0cscheduler_id\x18\x04 \x01(\x0c\x12\x13\n\x0bis_observed\x18\x05 \x01(\x08\x12\x10\n\x08warnings\x18\x06 \x03(\t\x12\x1b\n\x13scheduler_addresses\x18\x07 \x03(\t\x12\x18\n\x10public_addresses\x18\x08 \x03(\t\x12\x12\n\nwire_minor\x18\t \x01(\x05\"\xcd\x01\n\x0cWriteOptions\x12\x12\n\nrequest_id\x18\x01 \x01(\x0c\x12\x18\n\x0bif_revision\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x12\x19\n\x0cstop_grace_s\x18\x04 \x01(\x01H\x01\x88\x01\x01\x12\x12\n\nwith_risks\x18\x05 \x01(\x08\x12\x18\n\x10summarizes_risks\x18\x06 \x01(\x08\x42\x0e\n\x0c_if_revisionB\x0f\n\r_stop_grace_sJ\x04\x08\x07\x10\x08R\x0erunning_images\"4\n\x0bPageRequest\x12\x11\n\titems_max\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"w\n\x0b\x45rrorDetail\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0c\n\x04hint\x18\x03 \x01(\t\x12\x11\n\tretryable\x18\x04 \x01(\x08\x12(\n\x07\x63ontext\x18\x05 \x03(\x0b\x32\x17.dray.api.v1.StringPair\"%\n\x07\x41\x64\x64ress\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\x05\"=\n\x0c\x43hangedFiles\x12\r\n\x05paths\x18\x01 \x03(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\x05\x12\x0f\n\x07problem\x18\x03 \x01(\t*y\n\x0bGoodbyeKind\x12\x1c\n\x18GOODBYE_KIND_UNSPECIFIED\x10\x00\x12\x18\n\x14GOODBYE_KIND_RESTART\x10\x01\x12\x19\n\x15GOODBYE_KIND_SHUTDOWN\x10\x02\x12\x17\n\x13GOODBYE_KIND_REBOOT\x10\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17\x64ray/api/v1/types.proto\x12\x0b\x64ray.api.v1\"(\n\nStringPair\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\"\x1b\n\nStringList\x12\r\n\x05items\x18\x01 \x03(\t\"\xbf\x01\n\rRequestHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x14\n\x0c\x66orwarded_by\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63\x61ller\x18\x04 \x01(\t\x12\x10\n\x08\x66or_task\x18\x05 \x01(\x0c\x12\x13\n\x0bweb_session\x18\x06 \x01(\t\x12\x12\n\nwire_minor\x18\x07 \x01(\x05\x12\x18\n\x0bwith_values\x18\x08 \x01(\x08H\x00\x88\x01\x01\x42\x0e\n\x0c_with_values\"\xd8\x01\n\x0eResponseHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x12\n\ngeneration\x18\x02 \x01(\x03\x12\x16\n\x0estore_revision\x18\x03 \x01(\x03\x12\x14\n\x0cscheduler_id\x18\x04 \x01(\x0c\x12\x13\n\x0bis_observed\x18\x05 \x01(\x08\x12\x10\n\x08warnings\x18\x06 \x03(\t\x12\x1b\n\x13scheduler_addresses\x18\x07 \x03(\t\x12\x18\n\x10public_addresses\x18\x08 \x03(\t\x12\x12\n\nwire_minor\x18\t \x01(\x05\"\xcd\x01\n\x0cWriteOptions\x12\x12\n\nrequest_id\x18\x01 \x01(\x0c\x12\x18\n\x0bif_revision\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x12\x19\n\x0cstop_grace_s\x18\x04 \x01(\x01H\x01\x88\x01\x01\x12\x12\n\nwith_risks\x18\x05 \x01(\x08\x12\x18\n\x10summarizes_risks\x18\x06 \x01(\x08\x42\x0e\n\x0c_if_revisionB\x0f\n\r_stop_grace_sJ\x04\x08\x07\x10\x08R\x0erunning_images\"4\n\x0bPageRequest\x12\x11\n\titems_max\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"w\n\x0b\x45rrorDetail\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0c\n\x04hint\x18\x03 \x01(\t\x12\x11\n\tretryable\x18\x04 \x01(\x08\x12(\n\x07\x63ontext\x18\x05 \x03(\x0b\x32\x17.dray.api.v1.StringPair\"%\n\x07\x41\x64\x64ress\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\x05\"=\n\x0c\x43hangedFiles\x12\r\n\x05paths\x18\x01 \x03(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\x05\x12\x0f\n\x07problem\x18\x03 \x01(\t*y\n\x0bGoodbyeKind\x12\x1c\n\x18GOODBYE_KIND_UNSPECIFIED\x10\x00\x12\x18\n\x14GOODBYE_KIND_RESTART\x10\x01\x12\x19\n\x15GOODBYE_KIND_SHUTDOWN\x10\x02\x12\x17\n\x13GOODBYE_KIND_REBOOT\x10\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dray.api.v1.types_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_GOODBYEKIND']._serialized_start=967
-  _globals['_GOODBYEKIND']._serialized_end=1088
+  _globals['_GOODBYEKIND']._serialized_start=1009
+  _globals['_GOODBYEKIND']._serialized_end=1130
   _globals['_STRINGPAIR']._serialized_start=40
   _globals['_STRINGPAIR']._serialized_end=80
   _globals['_STRINGLIST']._serialized_start=82
   _globals['_STRINGLIST']._serialized_end=109
   _globals['_REQUESTHEADER']._serialized_start=112
-  _globals['_REQUESTHEADER']._serialized_end=261
-  _globals['_RESPONSEHEADER']._serialized_start=264
-  _globals['_RESPONSEHEADER']._serialized_end=480
-  _globals['_WRITEOPTIONS']._serialized_start=483
-  _globals['_WRITEOPTIONS']._serialized_end=688
-  _globals['_PAGEREQUEST']._serialized_start=690
-  _globals['_PAGEREQUEST']._serialized_end=742
-  _globals['_ERRORDETAIL']._serialized_start=744
-  _globals['_ERRORDETAIL']._serialized_end=863
-  _globals['_ADDRESS']._serialized_start=865
-  _globals['_ADDRESS']._serialized_end=902
-  _globals['_CHANGEDFILES']._serialized_start=904
-  _globals['_CHANGEDFILES']._serialized_end=965
+  _globals['_REQUESTHEADER']._serialized_end=303
+  _globals['_RESPONSEHEADER']._serialized_start=306
+  _globals['_RESPONSEHEADER']._serialized_end=522
+  _globals['_WRITEOPTIONS']._serialized_start=525
+  _globals['_WRITEOPTIONS']._serialized_end=730
+  _globals['_PAGEREQUEST']._serialized_start=732
+  _globals['_PAGEREQUEST']._serialized_end=784
+  _globals['_ERRORDETAIL']._serialized_start=786
+  _globals['_ERRORDETAIL']._serialized_end=905
+  _globals['_ADDRESS']._serialized_start=907
+  _globals['_ADDRESS']._serialized_end=944
+  _globals['_CHANGEDFILES']._serialized_start=946
+  _globals['_CHANGEDFILES']._serialized_end=1007
 # @@protoc_insertion_point(module_scope)

@@ -131,6 +131,7 @@ class RequestHeader(_message.Message):
     FOR_TASK_FIELD_NUMBER: _builtins.int
     WEB_SESSION_FIELD_NUMBER: _builtins.int
     WIRE_MINOR_FIELD_NUMBER: _builtins.int
+    WITH_VALUES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the caller means; another one refuses (FAILED_PRECONDITION). Empty:
     whichever answers, for a first contact.
@@ -157,6 +158,11 @@ class RequestHeader(_message.Message):
     """Minor version of the wire that the caller's dray speaks; one that is more than one release
     behind is refused. A program that speaks the API itself leaves it out.
     """
+    with_values: _builtins.bool
+    """Asks for the confidential values of specs and differences: variables, commands, labels and
+    options. Only a caller who may deploy the project gets them. Otherwise each is "(hidden)",
+    which no request may have in such a field. Absent: false, but true if `version` is set.
+    """
     def __init__(
         self,
         *,
@@ -167,12 +173,15 @@ class RequestHeader(_message.Message):
         for_task: _builtins.bytes = ...,
         web_session: _builtins.str = ...,
         wire_minor: _builtins.int = ...,
+        with_values: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_with_values", b"_with_values", "with_values", b"with_values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller", b"caller", "cluster_id", b"cluster_id", "for_task", b"for_task", "forwarded_by", b"forwarded_by", "version", b"version", "web_session", b"web_session", "wire_minor", b"wire_minor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_with_values", b"_with_values", "caller", b"caller", "cluster_id", b"cluster_id", "for_task", b"for_task", "forwarded_by", b"forwarded_by", "version", b"version", "web_session", b"web_session", "wire_minor", b"wire_minor", "with_values", b"with_values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__with_values: _TypeAlias = _typing.Literal["with_values"]  # noqa: Y015
+    _WhichOneofArgType__with_values: _TypeAlias = _typing.Literal["_with_values", b"_with_values"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__with_values) -> _WhichOneofReturnType__with_values | None: ...
 
 Global___RequestHeader: _TypeAlias = RequestHeader  # noqa: Y015
 

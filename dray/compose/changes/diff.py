@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final
 
+from dray.cluster.confidential import hide_confidential, is_confidential
 from dray.cluster.directories import is_directory_key
 from dray.cluster.simple_keys import SIMPLE_KEYS
 from dray.compose.changes.effects import TaskImpact, find_change_rule
@@ -38,12 +39,11 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.units import format_bytes, format_cpus, format_duration
+from dray.utils.secret_text import HIDDEN
 from dray.utils.text_pairs import shorten_pair
 from dray.views.text import RESTART_PATH
-lazy from dray.utils.secret_text import HIDDEN, hide_command, hide_secrets, hide_value
 
 CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
-_SECRETS_PER_VALUE_MAX: Final = 32  # a value with more is hidden as a whole
 
 
 class ServiceEffect(enum.Enum):
@@ -65,8 +65,7 @@ class Change:
         path: Which key, in Compose's words: "services.web.deploy.replicas".
         before: Its previous value, for display; empty: it was not set.
         after: Its value after.
-        masked: Both with what looks like a secret hidden; empty: neither has any. Values are
-            truncated, so a reader could not find all secrets in them.
+        masked: Both without their confidential parts; empty: neither has any.
     """
 
     path: str
@@ -451,9 +450,11 @@ def _diff_values(
     if dataclasses.is_dataclass(old) and type(old) is type(new) and type(old) is not SetOptions:
         for model_field in filter(attrgetter("compare"), dataclasses.fields(old)):
             below = f"{field}.{model_field.name}".lstrip(".")
-            yield from _diff_values(
-                getattr(old, model_field.name), getattr(new, model_field.name), below, words
-            )
+            pair = getattr(old, model_field.name), getattr(new, model_field.name)
+            changes = _diff_values(*pair, below, words)
+            if is_confidential(old, model_field.name):
+                changes = ((inner, _mask_whole(change)) for inner, change in changes)
+            yield from changes
         return
     path = words(field)
     if field == "dray.ingress" and (unchanged := set(old) & set(new)) != {*old, *new}:
@@ -464,8 +465,8 @@ def _diff_values(
         yield field, _build_change(path, old, new, field=field)
         return
     if pairs_old == pairs_new:
-        orders = " ".join(pairs_old), f"{' '.join(pairs_new)} (another order)"
-        yield field, Change(path, *_truncate_pair(*orders))
+        orders = shorten_pair(" ".join(pairs_old), f"{' '.join(pairs_new)} (another order)")
+        yield field, Change(path, *orders, masked=orders)  # only names
     for key in sorted({*pairs_old, *pairs_new}):
         items = pairs_old.get(key), pairs_new.get(key)
         for inner, change in _diff_item(*items, path, key):
@@ -479,7 +480,7 @@ def _diff_item(old: Any, new: Any, parent: str, key: str) -> Iterator[tuple[str,
     path = f"{parent}.{key}"
     is_pair = isinstance(old, EnvVar) and isinstance(new, EnvVar)
     if is_pair or not dataclasses.is_dataclass(old) or type(old) is not type(new):
-        yield "", _build_change(path, old, new, name=key)
+        yield "", _build_change(path, old, new)
         return
     for name, change in _diff_values(old, new, ""):
         if name == "files_digest":
@@ -583,7 +584,7 @@ def _format_route(route: IngressRoute) -> str:
         for name, value in values.items()
         if value and name not in _ROUTE_ADDRESS_FIELDS
     ]
-    if auth:  # whatever follows "auth:" would be masked as a secret
+    if auth:
         texts.append(f"forward_auth by {_format_value(auth)}")
     options = ", ".join(texts)
     return f"{route.url} -> port {route.port}" + (f" ({options})" if options else "")
@@ -601,41 +602,22 @@ def _format_port(port: PublishedPort) -> str:
     return ":".join(step for step in steps if step) + protocol + mode
 
 
-def _build_change(path: str, old: Any, new: Any, *, field: str = "", name: str = "") -> Change:
+def _build_change(path: str, old: Any, new: Any, *, field: str = "") -> Change:
     """Return the change of a model's field, or of a named item."""
-    before, after = _format_field(field, old), _format_field(field, new)
-    masked = _mask_value(name, old, before), _mask_value(name, new, after)
-    shown = ("", "") if masked == (before, after) else _truncate_pair(*masked)
-    return Change(path, *_truncate_pair(before, after), shown)
+    texts = _format_field(field, old), _format_field(field, new)
+    # Routes are formatted with fingerprints in place of their hashes.
+    hidden = (old, new) if field == "dray.ingress" else hide_confidential((old, new))
+    masked = _format_field(field, hidden[0]), _format_field(field, hidden[1])
+    shown = ("", "") if masked == texts else _truncate_pair(*masked)
+    return Change(path, *_truncate_pair(*texts), shown)
 
 
-def _mask_value(name: str, value: Any, text: str) -> str:
-    """Return a value's text without secrets, also where the text has lost their names."""
-    parts = dict(_find_secrets(value))
-    if len(parts) > _SECRETS_PER_VALUE_MAX:
-        return HIDDEN
-    for plain in sorted(parts, key=len, reverse=True):
-        text = text.replace(plain, parts[plain])
-    return hide_value(name, text) if isinstance(value, str) else hide_secrets(text)
-
-
-def _find_secrets(value: Any) -> Iterator[tuple[str, str]]:
-    """Yield the parts of a value's text that have secrets, each with its replacement."""
-    plain = masked = ""
-    match value:
-        case EnvVar(name=name, value=str(plain)):
-            masked = hide_value(name, plain)
-        case (str(), *_) if all(isinstance(word, str) for word in value):
-            plain, masked = " ".join(value), hide_command(value)
-        case tuple():
-            for item in value:
-                is_entry = isinstance(item, tuple) and [*map(type, item)] == [str, str]
-                yield from _find_secrets(EnvVar(*item) if is_entry else item)
-        case _ if dataclasses.is_dataclass(value):
-            for model_field in dataclasses.fields(value):
-                yield from _find_secrets(getattr(value, model_field.name))
-    if plain != masked:
-        yield plain, masked
+def _mask_whole(change: Change) -> Change:
+    """Mask the change of a confidential field."""
+    if any(change.masked):
+        return change
+    masked = change.before and HIDDEN, change.after and HIDDEN
+    return dataclasses.replace(change, masked=masked)
 
 
 def _truncate_pair(before: str, after: str) -> tuple[str, str]:

@@ -1,6 +1,6 @@
-"""Redacts secrets and env file values from error messages, which end up in CI logs.
+"""Redacts secrets and the values of variables from error messages, which end up in CI logs.
 
-Messages quote the invalid value after interpolation. So the confidential variables used at each
+Messages quote the invalid value after interpolation. So the variables used at each
 position are recorded, and a problem at that position shows `${NAME}` instead of their values.
 Passwords that are written in the file itself are hidden as in all other output.
 """
@@ -15,9 +15,6 @@ from typing import Final
 from dray.compose.parse.tree import SourceMark
 from dray.compose.types import Problem
 
-_SECRET_NAME_PATTERN: Final = re.compile(
-    r"PASS|SECRET|TOKEN|KEY|CREDENTIAL|(^|_)PW($|_)", re.IGNORECASE
-)
 _QUOTED_TEXT_PATTERN: Final = re.compile(r"(?<!\w)(['\"])(.+?)(…?)\1(?!\w)")
 _NAMED_VALUE_PATTERN: Final = re.compile(r"\.(?:environment|args|labels)\.(.+)")
 _TEMPLATE_LINE_PATTERN: Final = re.compile(r"its line [0-9]+")
@@ -28,16 +25,12 @@ _TRUNCATED_PREFIX_LENGTH_MAX: Final = 200  # characters that a message quotes be
 class Redactor:
     """Knows where confidential values were used."""
 
-    def __init__(self, given: Iterable[str] = ()) -> None:
-        """Take the names of the caller's variables; all others come from env files."""
-        self._process_variable_names = {*given, "COMPOSE_PROJECT_NAME"}
+    def __init__(self) -> None:
         self._confidential_values_by_position: dict[SourceMark, dict[str, str]] = {}
 
     def record_substitution(self, mark: SourceMark | None, name: str, value: str) -> None:
-        """Remember a substitution, if the variable is from an env file or named like a secret."""
-        is_confidential = name not in self._process_variable_names or _SECRET_NAME_PATTERN.search(
-            name
-        )
+        """Remember a substitution."""
+        is_confidential = name != "COMPOSE_PROJECT_NAME"
         if mark is not None and is_confidential and len(value) >= _REDACTED_LENGTH_MIN:
             self._confidential_values_by_position.setdefault(mark, {})[name] = value
 
@@ -79,9 +72,10 @@ def _hide_literal_secrets(problem: Problem, variables: Sequence[str]) -> Problem
 
     def hide(match: re.Match[str]) -> str:
         quote, value, ellipsis = match.groups()
-        from dray.utils.secret_text import hide_value
+        from dray.utils.secret_text import HIDDEN, hide_secrets
 
-        shown = hide_value(named[1] if named else "", value)
+        is_value = named and value != named[1] and value not in variables
+        shown = HIDDEN if is_value else hide_secrets(value)
         lost = [text for text in variables if text in value and text not in shown]
         return f"{quote}{shown}{ellipsis}{quote}" + f" (with {', '.join(lost)})" * bool(lost)
 

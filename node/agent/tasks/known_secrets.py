@@ -65,7 +65,7 @@ def describe_check(container: Container, hidden: Iterable[str]) -> str:
 
 def list_passwords(environment: Iterable[EnvVar], files: Iterable[str] = ()) -> tuple[str, ...]:
     """Return the values to hide among variables and the contents of secrets."""
-    return tuple(list_secret_values(((v.name, v.value or "") for v in environment), files))
+    return tuple(list_secret_values((*(item.value or "" for item in environment), *files)))
 
 
 def _list_values(spec: ContainerSpec | None, files: Iterable[str]) -> tuple[str, ...]:

@@ -7,15 +7,15 @@ from collections.abc import Collection
 from typing import Final
 
 from dray.clock import Clock
+from dray.cluster.confidential import describe_hook
 from dray.errors import DrayError, NotFound
 from dray.model import ContainerSpec, Hook
 from dray.node.agent.core.stop_gate import Stop, StopCause
 from dray.node.agent.tasks.known_secrets import list_passwords
 from dray.node.runtime.core.exits import OUTPUT_BYTES_MAX, format_output_tail
 from dray.node.runtime.interface import ExecRequest, Runtime
-from dray.utils.secret_text import hide_command, hide_known_text, hide_known_values
+from dray.utils.secret_text import hide_known_values
 
-HOOK_COMMAND_LENGTH_MAX: Final = 100  # characters; leaves space in a reason for the output
 HOOK_OUTPUT_BYTES_MAX: Final = 300  # the end of a failed hook's output that its reason shows
 PRE_STOP_TIMEOUT_MIN_S: Final = 10.0  # of an ordered stop, so that `-t 0` does not skip the hooks
 
@@ -68,15 +68,8 @@ async def _run_pre_stop_hooks(
         results.append(f"could not run: {error}")
     for hook, result in zip(hooks, results, strict=False):
         if result:
-            command = describe_hook(hook, hidden)[:HOOK_COMMAND_LENGTH_MAX]
-            return f"pre_stop `{command}` {result}"
+            return f"pre_stop `{describe_hook(hook)}` {result}"
     return ""
-
-
-def describe_hook(hook: Hook, hidden: Collection[str]) -> str:
-    """Return a hook's command as one line, without secrets."""
-    values = (*hidden, *list_passwords(hook.environment))
-    return hide_command([hide_known_text(word, values) for word in hook.command])
 
 
 async def run_hook(runtime: Runtime, container_id: str, hook: Hook, hidden: Collection[str]) -> str:
@@ -93,7 +86,7 @@ async def execute_hook(
     """Run a hook; return how it failed, or an empty string.
 
     Args:
-        hidden: The values that the result must not show, besides the hook's own passwords.
+        hidden: The values that the result must not show, besides the hook's own variables.
 
     Raises:
         NotFound: The container does not run.

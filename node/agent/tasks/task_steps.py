@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from dray.clock import Clock
+from dray.cluster.confidential import describe_hook
 from dray.data.databases import is_store
 from dray.errors import DrayError, Unavailable
 from dray.model import (
@@ -83,7 +84,7 @@ from dray.node.agent.tasks.images import (
     TaskImageProvider,
 )
 from dray.node.agent.tasks.known_secrets import KnownSecrets
-from dray.node.agent.tasks.lifecycle import describe_hook, run_hook, stop_container
+from dray.node.agent.tasks.lifecycle import run_hook, stop_container
 from dray.node.agent.tasks.replaced_containers import ReplacedContainers
 from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
@@ -700,7 +701,7 @@ class TaskStepExecutor:
         for hook in work.spec_entry.template.container.post_start:
             failure = await run_hook(self._runtime, state.container_id, hook, hidden)
             if failure:
-                return HookFailed(f"post_start `{describe_hook(hook, hidden)}` {failure}")
+                return HookFailed(f"post_start `{describe_hook(hook)}` {failure}")
         container = await self._inspect(work, state.container_id)
         if container is None:
             return ContainerGone()

@@ -198,6 +198,15 @@ def may_change(user: User, project: str) -> bool:
     return Right.DEPLOY in RIGHTS_BY_ROLE[user.role]
 
 
+def may_read_values(caller: Caller, project: str) -> bool:
+    """Return whether a caller may get a project's confidential values: it may deploy them."""
+    if caller.identity is None:
+        return True
+    if caller.user is None or (caller.task_access and caller.task_access.is_read_only):
+        return False
+    return may_change(caller.user, project)
+
+
 def may_see(user: User, project: str) -> bool:
     """Return whether a user may learn anything about a project, including its name."""
     return not sees_only_own_projects(user) or may_change(user, project)

@@ -52,6 +52,7 @@ def _fill_message(message, values, dry_run):
         elif name == "header":
             message.header.for_task = values.get("for_task", b"")
             message.header.web_session = values.get("web_session", "")
+            message.header.with_values = values.get("with_values", False)
         elif described.message_type is None:
             if name in values and described.is_repeated:
                 getattr(message, name).append(values[name])

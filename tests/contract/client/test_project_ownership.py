@@ -87,7 +87,7 @@ async def test_only_those_who_may_change_a_project_get_its_password_hashes():
         await follower.mirror.wait_revision(done.revision)
 
         async def find_rpcs_with_hash(user):
-            values = {"project": "bank", "service": "web"}
+            values = {"project": "bank", "service": "web", "with_values": True}
             results = await call_all(follower, log_in(user), dry_run=True, **values)
             assert results["DiffRevisions"].responses[0].changes
             return {rpc for rpc, result in results.items() if "ZZZZZZ" in result.text}

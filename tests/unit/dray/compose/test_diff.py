@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 import pytest
 
@@ -112,7 +113,9 @@ def test_a_change_either_replaces_tasks_or_applies_in_place(
     found = diff_projects(_project({}), _project(service))
     [diff] = found.services
     assert diff.effect is effect
-    assert [str(each) for each in diff.changes] == [f"services.web.{each}" for each in changes]
+    assert [str(replace(each, masked=("", ""))) for each in diff.changes] == [
+        f"services.web.{each}" for each in changes
+    ]
     assert found.changes == ()
 
 

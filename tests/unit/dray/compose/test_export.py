@@ -6,10 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.confidential import hide_confidential
 from dray.compose import Loaded, Rejected
 from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
 from dray.compose.changes.diff import diff_projects
-from dray.compose.export import HIDDEN_VALUE_PLACEHOLDER, export_project, hide_sensitive_values
+from dray.compose.export import HIDDEN_VALUE_PLACEHOLDER, export_project, mark_hidden_values
 from dray.model import ImagePin, ProjectSpec
 from tests.support.builders import a_service
 from tests.unit.dray.compose.loading import load_project, load_text
@@ -159,8 +160,8 @@ def test_secret_and_config_contents_are_not_exported() -> None:
 )
 def test_a_file_with_hidden_values_cannot_be_deployed(text: str, values: list[str]) -> None:
     """Otherwise the placeholder would replace the real values."""
-    config = escape_dollars(export_project(load_project(text)))
-    assert hide_sensitive_values(config)
+    config = escape_dollars(export_project(hide_confidential(load_project(text))))
+    assert mark_hidden_values(config)
     printed = dump_config_yaml(config, escape=False)
     assert HIDDEN_VALUE_PLACEHOLDER in printed
     assert [value for value in values if value in printed] == []

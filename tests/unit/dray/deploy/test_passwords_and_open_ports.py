@@ -14,7 +14,7 @@ from dray.errors import FailedPrecondition
 from dray.scheduler.features.projects.pipeline.core.notes import hide_values
 from dray.scheduler.features.risks.core.open_ports import list_open_databases
 from dray.scheduler.state.core.changes import service_changes
-from dray.views import ChangeKind, ServiceChange, SpecChange
+from dray.views import ServiceChange
 from dray.views.text import change_lines, format_difference
 from tests.unit.dray.compose.loading import load_project
 
@@ -27,7 +27,7 @@ def load_service(keys: str):
 @pytest.mark.parametrize(
     "keys",
     [
-        "environment: {DB_PASSWORD: VALUE}",
+        "environment: {PAYMENTS_SK: VALUE}",
         f"environment: {{URL: 'postgres://{'user' * 10}:{'abcd' * 10}VALUE@db/{'name' * 10}'}}",
         "command: [serve, --with-some-long-option, --password, 'a rather long phrase and VALUE']",
         "labels: {app.api-key: VALUE}",
@@ -53,25 +53,29 @@ def test_diffs_hide_passwords_unless_show_values_is_set(keys: str) -> None:
     assert all("2hunter" in str(text) for text in (*asked, view.to_json()))
 
 
-def test_a_password_in_an_unmasked_diff_is_hidden() -> None:
-    """The scheduler sends masked values only for some fields."""
-    changes = SpecChange("environment.DB_PASS", "", "b"), SpecChange("environment.MODE", "a", "b")
-    lines = change_lines("a", [ServiceChange("web", ChangeKind.REPLACED, changes=changes)])
-    assert lines[1:] == ["    environment.DB_PASS: (hidden)", "    environment.MODE: a → b"]
+def test_a_difference_that_is_all_hidden_says_that_the_value_changed():
+    """Two identical sides would read as no change."""
+    old, new = (load_service(f"image: web, environment: {{MODE: {mode}}}") for mode in "ab")
+    _, (change,) = service_changes(old, new)["web"]
+    assert format_difference(change) == "environment.MODE: (hidden) → (changed)"
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "expected"),
+    "keys",
     [
-        ("pg://u:old@db", "pg://u:new@db", "pg://u:(hidden)@db → pg://u:(changed)@db"),
-        ("pg://u:old@db1", "pg://u:old@db2", "pg://u:(hidden)@db1 → pg://u:(hidden)@db2"),
-        ("token=a pw=b", "token=a pw=c", "token=(hidden) pw=(hidden) → (a hidden part changed)"),
+        "healthcheck: {test: 'ping hunter'}",
+        "logging: {driver: splunk, options: {a: hunter}}",
+        "pre_stop: [{command: [save, hunter]}]",
+        "x-dray: {autoscale: {min: 1, max: 2, queue: {command: count hunter, target: 1}}}",
     ],
 )
-def test_a_difference_that_is_all_hidden_says_that_the_password_changed(before, after, expected):
-    """Two identical sides would read as no change."""
-    line = format_difference(SpecChange("environment.URL", before, after))
-    assert line == f"environment.URL: {expected}"
+def test_diffs_hide_the_values_of_a_section_that_is_added_or_removed(keys: str) -> None:
+    """It is one change, with the whole section as its text."""
+    pair = load_service("image: web"), load_service(f"image: web, {keys}")
+    for old, new in (pair, pair[::-1]):
+        _, changes = service_changes(old, new)["web"]
+        assert "hunter" in str(changes)
+        assert "hunter" not in str(list(map(format_difference, changes)))
 
 
 def test_build_output_hides_secret_arguments(monkeypatch: pytest.MonkeyPatch) -> None:

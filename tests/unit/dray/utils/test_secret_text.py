@@ -5,8 +5,6 @@ from __future__ import annotations
 import pytest
 
 from dray.utils.secret_text import (
-    hide_command,
-    hide_in_document,
     hide_in_quotes,
     hide_known_values,
     hide_secrets,
@@ -21,7 +19,7 @@ PLAIN_NAMES = """LOG_LEVEL DB_PASSWORD_FILE AUTH_URL KEYCLOAK_HOST TOKEN_TTL MAX
     AUTHOR traefik.http.routers.auth.rule"""
 
 
-def test_a_value_is_hidden_if_its_name_looks_like_a_secret() -> None:
+def test_a_build_argument_is_hidden_if_its_name_looks_like_a_secret() -> None:
     """Settings about a secret, and switches, stay readable."""
     assert [name for name in SECRET_NAMES.split() if hide_value(name, "a b") != "(hidden)"] == []
     assert [name for name in PLAIN_NAMES.split() if hide_value(name, "a b") != "a b"] == []
@@ -55,21 +53,12 @@ def test_secrets_inside_a_text_are_hidden(template: str) -> None:
     assert hide_secrets(hidden) == hidden
 
 
-def test_hide_in_document_hides_secret_flags_and_labels_and_keeps_the_rest() -> None:
-    """Keys of Compose are not names of values."""
-    kept = {"entrypoint": ["run", "-v"], "tolerations": [{"key": "gpu"}], "replicas": 2}
-    service = {"command": ["--token", "a b"], "labels": {"api.key": "a"}}
-    hidden = {"command": "--token (hidden)", "labels": {"api.key": "(hidden)"}}
-    assert hide_in_document({"web": service | kept}) == {"web": hidden | kept}
-
-
 def test_passwords_with_spaces_or_url_special_characters_are_fully_hidden() -> None:
     """They have spaces, or what a URL would have to escape."""
     texts = [
         hide_secrets("amqp://app:hunter@hunter/hunter#hunter@queue"),
         hide_secrets("run --password 'hunter hunter' now"),
         hide_secrets("curl -H 'Authorization: Basic hunter'"),
-        hide_command(["run", "--password", "hunter hunter", "--token=hunter hunter"]),
     ]
     assert [text for text in texts if "hunter" in text] == []
 
@@ -106,10 +95,9 @@ def test_a_password_in_a_line_of_ruby_or_php_is_hidden(text: str) -> None:
     assert "hunter2" not in hide_secrets(text)
 
 
-def test_output_loses_known_passwords_but_not_words_that_equal_one() -> None:
-    """A user called postgres often has that password too."""
-    environment = [("USER", "postgres"), ("PASSWORD", "postgres"), ("API_KEY", "hunter2")]
-    values = list_secret_values([*environment, ("PIN_PW", "42")], ["first line\nhunter22\n"])
+def test_output_loses_known_values_but_not_short_ones() -> None:
+    """Those would match ordinary words."""
+    values = list_secret_values(["hunter2", "42", "first line\nhunter22\n"])
     output = hide_known_values(b"postgres 42 hunter2 hunter22", values)
     assert output == b"postgres 42 (hidden) (hidden)"
 

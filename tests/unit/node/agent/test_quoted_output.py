@@ -142,7 +142,7 @@ async def test_a_failed_post_start_hook_is_reported_without_secrets(rig):
     async with rig.daemon():
         await assign(rig, post_start=(HOOK,))
         reason = (await rig.reached(AttemptState.FAILED)).reason
-    assert f"`login (hidden)` failed with exit code 2: {HIDDEN.decode()}, (hidden)" in reason
+    assert f"`login …` failed with exit code 2: {HIDDEN.decode()}, (hidden)" in reason
 
 
 async def test_a_failed_pre_stop_hook_is_reported_without_secrets(rig):
@@ -152,7 +152,7 @@ async def test_a_failed_pre_stop_hook_is_reported_without_secrets(rig):
         state = agent.tasks.states[task_id(1)]
         work, decision = agent.get_attempt_spec(state), decide_stop(StopCause.ORDERED)
         stopped = repr(await agent.steps.stop(work, state, decision))
-    assert f"`login (hidden)` failed with exit code 2: {HIDDEN.decode()}, (hidden)" in stopped
+    assert f"`login …` failed with exit code 2: {HIDDEN.decode()}, (hidden)" in stopped
 
 
 async def test_a_failed_backup_hook_is_reported_without_secrets(rig):

@@ -6,10 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.confidential import hide_confidential
 from dray.compose import Loaded, LoadRequest, load
 from dray.compose.canonical.yaml_output import dump_config_yaml
 from dray.compose.changes.diff import diff_projects
-from dray.compose.export import export_project, hide_sensitive_values
+from dray.compose.export import export_project
 from dray.compose.schema.json_schema import compose_schema
 from dray.model import BackupPolicy, EnvVar, Hook
 from tests.support.compose_cases.files import FOLDER, MemoryFiles
@@ -81,8 +82,8 @@ def test_exported_policies_reload_unchanged_and_hook_variables_can_be_hidden():
     project = load_project(FULL)
     config = export_project(project)
     assert load_project(dump_config_yaml(config)) == project
-    assert hide_sensitive_values(config)
-    assert "hush" not in dump_config_yaml(config)
+    assert "hush" in dump_config_yaml(config)
+    assert "hush" not in dump_config_yaml(export_project(hide_confidential(project)))
 
 
 def test_the_json_schema_accepts_backup_policies_and_flags_a_typo():
