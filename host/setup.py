@@ -143,7 +143,7 @@ class HostSetup:
         obstacles = await steps.check_preflight(
             options, address, is_manager=True, ranges=cidrs, encryption=_NEEDS_BY_FLAG[encryption]
         )
-        is_encrypted = encryption is not False and not obstacles
+        is_encrypted = None if encryption is None and obstacles else encryption is not False
         await steps.begin_setup("init", options)
         store_authority = await asyncio.to_thread(steps.ensure_manager_keys, address)
         store = await steps.start_first_etcd_member(options, address)
@@ -556,7 +556,8 @@ def _describe_encryption(
     return (
         f"{headline}, because of this host:\n{report(obstacles)}\n"
         "then switch encryption on:\n  dray cluster network encrypt\n"
-        "(`dray init --no-encryption` creates such a cluster without this warning)"
+        "No other node can join until then, unless you accept plain text:\n"
+        "  dray cluster network encrypt --off"
     )
 
 

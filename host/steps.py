@@ -330,7 +330,10 @@ class SetupSteps:
             token = Token.new(authority.key.public_key())
             token_ca = token.derive_ca(self.clock.unix_s())
             known_id = node_id if node_id in node_ids else ""
-            await client.create_token(token_ca.pem, TokenKind.WORKER, uses_max=1, node=known_id)
+            # As the cluster's new home, this host is admitted whatever its encryption.
+            await client.create_token(
+                token_ca.pem, TokenKind.WORKER, uses_max=1, node=known_id, is_for_migration=True
+            )
         return (await join_with_token(host, token.text, node_id=node_id, node_name=name)).tls
 
     async def start_node(

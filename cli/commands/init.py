@@ -224,7 +224,7 @@ def _init_external_etcd(args: argparse.Namespace, context: Context) -> ExitCode:
             insecure=settings.insecure,
             ranges=(args.range_cidr, args.vip_range_cidr, args.node_prefix_length),
             is_restored=args.restored,
-            is_encrypted=bool(args.encryption),  # the nodes are unknown, and may be unable to
+            is_encrypted=args.encryption,  # off by default: the nodes may be unable to
         )
     except AlreadyExists as error:
         if not args.if_absent:

@@ -55,6 +55,8 @@ class ClusterRecord:
         instance_ids: The instances that it was restored from, and last its own. Empty: each
             generation is one.
         has_explicit_failover_delay: A user has set it, so even 0 applies to replicated volumes.
+        allows_plain_text: Whether a user has chosen that nodes may join while traffic is not
+            encrypted. None: an earlier release has created the cluster.
     """
 
     cluster_id: ClusterId
@@ -72,6 +74,7 @@ class ClusterRecord:
     zone_failover_delay_s: float | None = None
     instance_ids: tuple[str, ...] = ()
     has_explicit_failover_delay: bool = False
+    allows_plain_text: bool | None = None
 
     def choose_failover_delay_s(
         self, service_delay_s: float | None, *, is_zone_cut_off: bool

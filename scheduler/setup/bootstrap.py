@@ -68,7 +68,7 @@ async def bootstrap_cluster(
     store_authority: CertificateAuthority,
     admin: str,
     ranges: IpRanges,
-    is_encrypted: bool,
+    is_encrypted: bool | None,
     now_unix_s: float,
 ) -> BootstrappedCluster:
     """Bootstrap a cluster in the etcd at an address, or return the existing one.
@@ -78,7 +78,7 @@ async def bootstrap_cluster(
         secrets_key: Encrypts the private keys of the CAs.
         store_authority: The CA for etcd members.
         admin: Name of the first user.
-        is_encrypted: Whether its nodes encrypt the traffic between containers.
+        is_encrypted: As for `build_cluster_records`.
 
     Raises:
         InvalidRequest: A range is invalid.
@@ -103,7 +103,7 @@ async def bootstrap_in_store(
     ranges: IpRanges,
     now_unix_s: float,
     *,
-    is_encrypted: bool = False,
+    is_encrypted: bool | None = None,
 ) -> BootstrappedCluster:
     """Bootstrap a cluster in an open store; see `bootstrap_cluster`."""
     ids = RandomIds(secrets.randbits)

@@ -109,12 +109,13 @@ def build_cluster_records(
     ids: IdFactory,
     random_bytes: Callable[[int], bytes],
     now_unix_s: float,
-    is_encrypted: bool = False,
+    is_encrypted: bool | None = None,
 ) -> tuple[ClusterRecord, KeyringRecord]:
     """Return a new cluster and its first gossip key.
 
     Args:
         is_encrypted: Whether its nodes encrypt the traffic between containers from the start.
+            None: they do not, but no user has chosen that.
 
     Raises:
         InvalidRequest: A range is malformed, too small, not for private use, or two overlap. The
@@ -155,6 +156,7 @@ def build_cluster_records(
         limits=ClusterLimits(nodes_max=nodes_max, tasks_per_node_max=2 ** (32 - bits) - 4),
         created_unix_s=now_unix_s,
         encryption=first_key if is_encrypted else None,
+        allows_plain_text=is_encrypted is False,
     )
     key = GossipKey(key_id=0, material=random_bytes(GOSSIP_KEY_BYTES), primary=True)
     return cluster, KeyringRecord((key,))
@@ -340,7 +342,7 @@ def run_init(
     ranges: tuple[str | None, str | None, int | None],
     is_restored: bool,
     above: int = 0,
-    is_encrypted: bool = False,
+    is_encrypted: bool | None = None,
 ) -> ClusterRecord:
     """Create a cluster, or raise its generation, and return its record.
 

@@ -38,7 +38,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format_flag(actions.add_parser("status", help="show whether traffic is encrypted"))
     encrypt = actions.add_parser("encrypt", help="switch encryption on or off")
     extent = encrypt.add_mutually_exclusive_group()
-    extent.add_argument("--off", action="store_true", help="send plain text again")
+    extent.add_argument(
+        "--off", action="store_true", help="send plain text, and let nodes join without encryption"
+    )
     extent.add_argument(
         "--except-zone",
         action="append",

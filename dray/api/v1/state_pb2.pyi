@@ -2293,6 +2293,7 @@ class ClusterRecord(_message.Message):
     ZONE_FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     INSTANCE_IDS_FIELD_NUMBER: _builtins.int
     HAS_EXPLICIT_FAILOVER_DELAY_FIELD_NUMBER: _builtins.int
+    ALLOWS_PLAIN_TEXT_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """Random id, made once by `dray init`."""
     generation: _builtins.int
@@ -2315,6 +2316,10 @@ class ClusterRecord(_message.Message):
     """The failover delay of nodes whose whole zone is cut off, if it is longer. Absent: 120 s."""
     has_explicit_failover_delay: _builtins.bool
     """A user has set `failover_delay_s`, so even 0 applies to replicated volumes."""
+    allows_plain_text: _builtins.bool
+    """Whether a user has chosen that nodes may join while traffic is not encrypted. Absent: an
+    earlier release has created the cluster.
+    """
     @_builtins.property
     def limits(self) -> Global___ClusterLimits:
         """Limits."""
@@ -2351,11 +2356,14 @@ class ClusterRecord(_message.Message):
         zone_failover_delay_s: _builtins.float | None = ...,
         instance_ids: _abc.Iterable[_builtins.str] | None = ...,
         has_explicit_failover_delay: _builtins.bool = ...,
+        allows_plain_text: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "_zone_failover_delay_s", b"_zone_failover_delay_s", "encryption", b"encryption", "generation", b"generation", "limits", b"limits", "node_prefix_length", b"node_prefix_length", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_allows_plain_text", b"_allows_plain_text", "_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "_zone_failover_delay_s", b"_zone_failover_delay_s", "allows_plain_text", b"allows_plain_text", "encryption", b"encryption", "generation", b"generation", "limits", b"limits", "node_prefix_length", b"node_prefix_length", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "_zone_failover_delay_s", b"_zone_failover_delay_s", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "encryption", b"encryption", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "has_explicit_failover_delay", b"has_explicit_failover_delay", "instance_ids", b"instance_ids", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "protected_labels", b"protected_labels", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_allows_plain_text", b"_allows_plain_text", "_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "_zone_failover_delay_s", b"_zone_failover_delay_s", "allows_plain_text", b"allows_plain_text", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "encryption", b"encryption", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "has_explicit_failover_delay", b"has_explicit_failover_delay", "instance_ids", b"instance_ids", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "protected_labels", b"protected_labels", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__allows_plain_text: _TypeAlias = _typing.Literal["allows_plain_text"]  # noqa: Y015
+    _WhichOneofArgType__allows_plain_text: _TypeAlias = _typing.Literal["_allows_plain_text", b"_allows_plain_text"]  # noqa: Y015
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015
     _WhichOneofReturnType__node_prefix_length: _TypeAlias = _typing.Literal["node_prefix_length"]  # noqa: Y015
@@ -2366,6 +2374,8 @@ class ClusterRecord(_message.Message):
     _WhichOneofArgType__vip_range_cidr: _TypeAlias = _typing.Literal["_vip_range_cidr", b"_vip_range_cidr"]  # noqa: Y015
     _WhichOneofReturnType__zone_failover_delay_s: _TypeAlias = _typing.Literal["zone_failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__zone_failover_delay_s: _TypeAlias = _typing.Literal["_zone_failover_delay_s", b"_zone_failover_delay_s"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__allows_plain_text) -> _WhichOneofReturnType__allows_plain_text | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__generation) -> _WhichOneofReturnType__generation | None: ...
     @_typing.overload

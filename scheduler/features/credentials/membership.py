@@ -30,7 +30,7 @@ from dray.scheduler.commands.core.rules.checks import check_plain_node_allowed
 from dray.scheduler.features.credentials.core import users as access
 from dray.scheduler.features.credentials.core.joining import NodeClaim, admit_node, record_node_key
 from dray.scheduler.nodes.core.mesh import list_private_managers
-from dray.scheduler.nodes.removals import was_node_removed
+from dray.scheduler.nodes.removals import was_any_node_removed, was_node_removed
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import TokenRecord
@@ -74,9 +74,11 @@ class MembershipHandlers(Handlers):
             )
         token = record.token
         identity, name = _identity_for_token(token, request)
-        was_removed = False
+        was_removed = has_shrunk = False
         if identity.kind is IdentityKind.NODE:
             was_removed = await was_node_removed(self._environment.store, NodeId(identity.name))
+            if snapshot.cluster.allows_plain_text is None and len(snapshot.nodes) <= 1:
+                has_shrunk = await was_any_node_removed(self._environment.store)
             access.check_node_name(snapshot, identity.name, name)
             if request.cannot_encrypt:
                 check_plain_node_allowed(snapshot.cluster)
@@ -96,9 +98,8 @@ class MembershipHandlers(Handlers):
             if identity.kind is not IdentityKind.NODE:
                 return used
             claim = _verify_claim(request, certificate, snapshot)
-            return admit_node(
-                used, token, dataclasses.replace(claim, was_removed=was_removed), call
-            )
+            claim = dataclasses.replace(claim, was_removed=was_removed)
+            return admit_node(used, token, claim, call, has_shrunk=has_shrunk)
 
         async with self._join_lock:
             result = await self._writer.commit_or_dry_run(request, draft)

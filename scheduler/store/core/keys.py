@@ -68,6 +68,7 @@ WEB_KEY: Final = KEY_ROOT + "web"
 KEY_NUMBER_MAX: Final = 9_999_999_999  # ten digits: a revision a second lasts for 300 years
 EVENT_SLOT_MAX: Final = 99_999  # five digits: the ring of events has 10,000 by default
 
+REMOVED_NODES_PREFIX: Final = f"{KEY_ROOT}removed-nodes/"
 _REMOVED_NODE_SLOTS: Final = 65_536
 _NUMBER_DIGITS: Final = 10
 _EVENT_DIGITS: Final = 5
@@ -333,7 +334,7 @@ def removed_node_key(node_id: NodeId) -> str:
 
     Ids share a fixed number of slots, which bounds their growth: a later removal may replace one.
     """
-    return f"{KEY_ROOT}removed-nodes/{zlib.crc32(node_id.encode()) % _REMOVED_NODE_SLOTS:05d}"
+    return f"{REMOVED_NODES_PREFIX}{zlib.crc32(node_id.encode()) % _REMOVED_NODE_SLOTS:05d}"
 
 
 def subnet_key(number: int) -> str:

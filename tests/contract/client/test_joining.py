@@ -15,7 +15,10 @@ from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
 from dray.host.steps import SetupSteps
 from dray.host.supervision.services import ForegroundServiceManager
-from dray.scheduler.store.interface import Conflict
+from dray.model import ClusterRecord, NetworkEncryption
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import CLUSTER_KEY
+from dray.scheduler.store.interface import Conflict, Put
 from dray.views import TokenKind
 from tests.contract.client.certificate_issuing import token_for, user
 from tests.contract.client.deploy_keys import reload_trust
@@ -87,6 +90,63 @@ async def test_a_host_that_cannot_encrypt_can_join_an_unencrypted_cluster() -> N
         assert [node.record.name for node in (await root.list_nodes()).nodes] == ["n1"]
 
 
+async def store_choice(made, allows_plain_text: bool | None) -> None:
+    """Store what `dray init` of this or, with None, of an earlier release has stored."""
+    record = ClusterRecord(CLUSTER_ID, allows_plain_text=allows_plain_text)
+    await made.write(Put(CLUSTER_KEY, encode(record)))
+
+
+@pytest.mark.parametrize("stored", [False, None])
+@pytest.mark.parametrize("encrypt", [False, True])
+async def test_a_second_node_joins_only_after_a_choice_about_encryption(stored, encrypt) -> None:
+    """The refusal names both ways, and the first node can always return."""
+    authority = CertificateAuthority.new(SystemClock().unix_s())
+    async with (
+        cluster(authority=authority) as made,
+        made.client(tls=user(authority, "root")) as root,
+    ):
+        await store_choice(made, stored)
+        token, key = await token_for(root, authority, TokenKind.WORKER), generate_private_key()
+        reload_trust(made)
+
+        async def join(number: int) -> None:
+            own = {"node_id": node_id(number), "node_name": f"n{number}", "key": key}
+            await join_with_token(made.first.address, token.text, **own)
+
+        await join(1)
+        with pytest.raises(FailedPrecondition, match="unencrypted") as refusal:
+            await join(2)
+        assert "network encrypt`" in refusal.value.hint
+        assert "network encrypt --off`" in refusal.value.hint
+        await join(1)
+        if encrypt:
+            encryption = NetworkEncryption(step=3, key_number=1, next_key_number=1)
+            record = ClusterRecord(CLUSTER_ID, encryption=encryption, allows_plain_text=stored)
+            await made.write(Put(CLUSTER_KEY, encode(record)))
+        else:
+            await root.set_network_encryption(encrypt=False)
+        await join(2)
+        assert len((await root.list_nodes()).nodes) == 2
+
+
+async def test_an_earlier_releases_unencrypted_cluster_of_several_nodes_still_grows() -> None:
+    """It has no stored choice, and has sent plain text already. It may also replace its nodes."""
+    authority = CertificateAuthority.new(SystemClock().unix_s())
+    async with (
+        cluster(authority=authority) as made,
+        made.client(tls=user(authority, "root")) as root,
+    ):
+        await store_choice(made, None)
+        await with_nodes(made, 2)
+        token = await token_for(root, authority, TokenKind.WORKER)
+        reload_trust(made)
+        await join_with_token(made.first.address, token.text, node_id=node_id(3), node_name="n3")
+        for number in (2, 3):
+            await root.remove_node(node_id(number), force=True)
+        await join_with_token(made.first.address, token.text, node_id=node_id(4), node_name="n2")
+        assert len((await root.list_nodes()).nodes) == 2
+
+
 async def test_a_restored_clusters_first_manager_registers_beside_the_old_nodes(
     tmp_path: Path,
 ) -> None:
@@ -96,6 +156,7 @@ async def test_a_restored_clusters_first_manager_registers_beside_the_old_nodes(
         HostLayout(tmp_path), ForegroundServiceManager(HostLayout(tmp_path)), pytest.fail
     )
     async with cluster(authority=authority) as made:
+        await store_choice(made, False)
         admin = user(authority, "root")
         given = (made.first.address, "new", node_id(9), authority, admin)
         await steps.issue_first_node_certificate(*given)
@@ -119,6 +180,7 @@ async def test_concurrent_joins_get_distinct_subnets_without_store_conflicts(
         cluster(authority=authority) as made,
         made.client(tls=user(authority, "root")) as root,
     ):
+        await store_choice(made, True)
         token = await token_for(root, authority, TokenKind.WORKER)
         reload_trust(made)
         commit, outcomes = made.first.store.commit, []

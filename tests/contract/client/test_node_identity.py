@@ -78,6 +78,7 @@ async def test_the_id_of_a_removed_node_is_not_registered_again(evidence):
         previous = None
         if evidence == "certificate":
             await made.write(Delete(keys.removed_node_key(node_id(2))))
+            await root.set_network_encryption(encrypt=False)  # nothing shows that it had two nodes
             previous = issue_node_certificate(2)
         with pytest.raises(PermissionDenied) as refusal:
             await join(made, token, 2, previous=previous)

@@ -21,7 +21,8 @@ def test_init_without_wireguard_succeeds_with_a_warning(lab_factory):
         for text in (
             "NOT ENCRYPTED",
             "apt install wireguard-tools",
-            "dray cluster network encrypt",
+            "dray cluster network encrypt\n",
+            "dray cluster network encrypt --off",
         ):
             assert text in warning
         assert [node["condition"] for node in cluster.json(host, "node", "ls")] == ["ready"]

@@ -119,7 +119,7 @@ async def secure() -> AsyncIterator[Secure]:
     own = (encrypt_ca(authority, sealer, clock.unix_s()),)
     record = AuthorityRecord(own, own)
     values = {
-        keys.CLUSTER_KEY: encode(ClusterRecord(CLUSTER_ID)),
+        keys.CLUSTER_KEY: encode(ClusterRecord(CLUSTER_ID, allows_plain_text=True)),
         keys.GOSSIP_KEYRING_KEY: encode(KeyringRecord((GossipKey(0, b"k" * 32, primary=True),))),
         keys.CA_KEY: encode(record),
         keys.user_key("root"): encode(User("root", Role.ADMIN)),

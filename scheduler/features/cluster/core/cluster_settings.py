@@ -126,9 +126,11 @@ def set_network_encryption(
     if force and after.phase is not EncryptionPhase.STABLE:
         after = replace(after, is_forced=True)
     cluster = snapshot.cluster if after == before else replace(snapshot.cluster, encryption=after)
+    if not encrypt:
+        cluster = replace(cluster, allows_plain_text=True)
     return Draft(
         (Compare(CLUSTER_KEY, CompareField.MOD_REVISION, revision),),
-        () if after == before else (Put(CLUSTER_KEY, encode(cluster)),),
+        () if cluster == snapshot.cluster else (Put(CLUSTER_KEY, encode(cluster)),),
         replace(snapshot, cluster=cluster),
         SetNetworkEncryptionResponse(encryption=after),
     )

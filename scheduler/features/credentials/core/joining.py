@@ -39,18 +39,26 @@ class NodeClaim:
     was_removed: bool = False
 
 
-def admit_node(draft: Draft, token: JoinToken, claim: NodeClaim, call: WriteContext) -> Draft:
+def admit_node(
+    draft: Draft, token: JoinToken, claim: NodeClaim, call: WriteContext, *, has_shrunk: bool
+) -> Draft:
     """Add a node's registration, or its new key, to the write that redeems its token.
+
+    Args:
+        has_shrunk: The cluster had more nodes than it has now.
 
     Raises:
         PermissionDenied: The host has not proven that it is this node.
-        FailedPrecondition: The cluster is full, or the name is malformed.
+        FailedPrecondition: The cluster is full, the name is malformed, or traffic to the node would
+            be unencrypted by accident.
     """
     snapshot = draft.snapshot_after
     _check_claim(snapshot, token, claim)
     if claim.node_id in snapshot.nodes:
         txn = record_node_key(snapshot, claim.node_id, claim.key_sha256)
     else:
+        if not (token.is_for_migration or claim.is_certified):  # those have belonged to it before
+            _check_plain_text_allowed(snapshot, has_shrunk=has_shrunk)
         entry = register_new_node(
             snapshot, claim.node_id, claim.name, call.now_unix_s, key_sha256=claim.key_sha256
         )
@@ -76,6 +84,20 @@ def record_node_key(snapshot: Snapshot, node_id: NodeId, key_sha256: str) -> Txn
         (Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key]),),
         (Put(key, encode(replace(record, key_sha256=key_sha256))),),
     )
+
+
+def _check_plain_text_allowed(snapshot: Snapshot, *, has_shrunk: bool) -> None:
+    """Refuse a further node of an unencrypted cluster, unless a user has chosen plain text."""
+    cluster, node_count = snapshot.cluster, len(snapshot.nodes)
+    is_encrypted = cluster.encryption is not None and cluster.encryption.is_enforced
+    # An earlier release has stored no choice. With several nodes, it has sent plain text already.
+    has_grown_before = cluster.allows_plain_text is None and (node_count > 1 or has_shrunk)
+    if node_count and not (is_encrypted or cluster.allows_plain_text or has_grown_before):
+        raise FailedPrecondition(
+            "this cluster would send the traffic between its nodes unencrypted",
+            hint="on a manager, install wireguard-tools and run `dray cluster network encrypt`, or "
+            "accept plain text with `dray cluster network encrypt --off`; then join again",
+        )
 
 
 def _check_claim(snapshot: Snapshot, token: JoinToken, claim: NodeClaim) -> None:

@@ -48,6 +48,16 @@ def made(
     )
 
 
+@pytest.mark.parametrize("is_encrypted", [True, False, None])
+def test_only_no_encryption_counts_as_a_choice_of_plain_text(is_encrypted: bool | None) -> None:
+    """A host that merely cannot encrypt has chosen nothing."""
+    cluster, _ = build_cluster_records(
+        IpRanges(), ids=CountingIds(), random_bytes=bytes, now_unix_s=5.0, is_encrypted=is_encrypted
+    )
+    assert cluster.allows_plain_text is (is_encrypted is False)
+    assert (cluster.encryption is not None) is (is_encrypted is True)
+
+
 def a_store() -> MemoryStore:
     """Return an empty store."""
     return MemoryStore(MemoryData(ManualClock().monotonic_s))
