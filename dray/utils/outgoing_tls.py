@@ -14,7 +14,7 @@ from typing import Any
 
 def create_client_context(ca_pem: str = "") -> ssl.SSLContext:
     """Return a context that trusts these CAs, or without any those of the system. Blocks."""
-    context = ssl.create_default_context(cadata=ca_pem or None)
+    context = ssl.create_default_context(cadata=ca_pem or None)  # noqa: TID251 - this wraps it
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
 
