@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 import os
 import stat
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import filterfalse
 from typing import TYPE_CHECKING
 
@@ -45,11 +45,12 @@ from dray.deploy.submission import read_host
 from dray.errors import DrayError, UsageError
 from dray.files import DiskFiles
 from dray.model import LocalPlace
+lazy from dray.deploy.home_paths import find_home_mounts
 lazy from dray.deploy.mount_notes import list_mount_notes
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.compose import Loaded
+    from dray.compose import Loaded, Problem
     from dray.deploy.directories.checkout import CheckoutDirectories
     from dray.deploy.options import DeployOptions, DeployOutput
     from dray.model import ProjectSpec
@@ -267,9 +268,12 @@ async def resolve_local_mounts(
             break
         cluster = found
     notices.extend(notes)
+    private = await asyncio.to_thread(find_home_mounts, written, loaded.config, files, cluster)
+    if refusals := directories.withhold(private, services):
+        return dataclasses.replace(loaded, refusals=refusals), None
     loaded = dataclasses.replace(loaded, project=plan.project)
     loaded = await asyncio.to_thread(
-        _apply_mount_plan, notices, loaded, files, cluster, services, is_recreated=is_recreated
+        _apply_mount_plan, notices, loaded, files, cluster, services, private, is_recreated
     )
     if loaded.refusals:
         return loaded, None
@@ -407,13 +411,17 @@ def _apply_mount_plan(
     files: LocalMountSources,
     cluster: ClusterFacts,
     services: frozenset[str],
-    *,
+    private: Mapping[tuple[str, str], Problem],
     is_recreated: bool,
 ) -> Loaded:
     project = loaded.project
     plan = plan_mounts(
         project, loaded.config, files, cluster, is_recreated=is_recreated, services=services
     )
+    for service, target in sorted(plan.copied_mounts & private.keys()):
+        plan.copied_mounts.remove((service, target))  # the request has unselected services too
+        if service in services:
+            plan.refusals.append(private[service, target])
     if plan.refusals:
         return dataclasses.replace(loaded, refusals=tuple(plan.refusals))
     notices.extend(plan.notices)

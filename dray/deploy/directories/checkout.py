@@ -57,6 +57,7 @@ from dray.views import DirectoryClaim, DirectoryReport
 
 if TYPE_CHECKING:
     from dray.client import Client
+    from dray.compose import Problem
     from dray.deploy.options import DeployOptions, DeployOutput
 
 _ANNOUNCED_BYTES_MIN: Final = 1_000_000  # smaller uploads take no time
@@ -99,6 +100,7 @@ class CheckoutDirectories:
         self._volumes = {volume.key: volume for volume in plan.project.volumes}
         self._selected: list[ShippedPath] | None = None  # the volumes that were located
         self._claims: list[DirectoryClaim] = []
+        self._withheld: set[str] = set()  # paths
         self._locations: dict[str, DirectoryReport] = {}
         self._shipping = Shipping(self._project, (), self._source, output.warn)
         self.notices: list[Notice] = []  # of `prepare`
@@ -124,6 +126,38 @@ class CheckoutDirectories:
             if (location := self._locations[claim.volume.key]).node
             and not (location.is_in_place or self._is_known(claim.volume))
         )
+
+    def withhold(
+        self, private: Mapping[tuple[str, str], Problem], services: Collection[str]
+    ) -> tuple[Problem, ...]:
+        """Send no files for some mounts, and return the refusals of those that would need them.
+
+        A volume that exists is not refused, because another source would name another volume.
+        """
+        refusals = []
+        volume_keys = {
+            (service.name, mount.target): mount.source
+            for service in self._plan.project.services
+            for mount in service.task.container.mounts
+            if mount.kind is MountKind.VOLUME
+        }
+        for path in self._plan.paths:
+            # A volume is sent whole, even if only a part of it is mounted.
+            mounts = [
+                key for key in private if key in path.mounts or volume_keys.get(key) == path.key
+            ]
+            if not mounts or path.services.keys().isdisjoint(services):
+                continue
+            if path.key and self._is_known(self._volumes[path.key]):
+                self._withheld.add(path.path)
+                self._output.warn(
+                    f"warning: {path.path} is not sent, because it is in your home directory, "
+                    "outside the checkout; its volume keeps its files, and `dray volume cp` "
+                    "changes them"
+                )
+            else:
+                refusals.append(private[mounts[0]])
+        return tuple(refusals)
 
     async def prepare(
         self,
@@ -294,7 +328,8 @@ class CheckoutDirectories:
     def _read(self, path: ShippedPath) -> LocalVersion | None:
         location, options = self._locations.get(path.key, DirectoryReport()), self._scan_options
         is_here = location.node in self._cluster.local_node_identifiers[:1]
-        if path.key and self._files.read_source(path.path).kind is MountSourceKind.MISSING:
+        is_missing = self._files.read_source(path.path).kind is MountSourceKind.MISSING
+        if path.key and (is_missing or path.path in self._withheld):
             return None
         is_adopted = location.is_in_place and not self._is_known(self._volumes[path.key])
         is_new_config = is_adopted and looks_like_config_file(self._files, path.path)

@@ -22,13 +22,13 @@ from tests.contract.client.rig import Cluster, cluster, running, with_nodes
 from tests.support.builders import a_slot, a_task, node_id
 
 
-async def run_command(made: Cluster, *words: str, out=None) -> tuple[int, str, str]:
+async def run_command(made: Cluster, *words: str, out=None, environment=()) -> tuple[int, str, str]:
     """Return the exit status and both outputs of a command."""
     out, err = out or io.StringIO(), io.StringIO()
 
     def run() -> int:
         given = build_parser().parse_args(words)
-        settings = CliSettings(hosts=(made.first.address,))
+        settings = CliSettings(hosts=(made.first.address,), environment=environment)
         try:
             status: int = import_command(given.verb).run(given, Context(settings, out, err))
         except DrayError as error:
