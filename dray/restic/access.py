@@ -95,10 +95,7 @@ def prepare_invocation(
     is_local = location.path and not (location.node and access.tunnel_command)
     inherited = os.environ.items()  # noqa: TID251 - passed on, not a setting of dray
     invocation = Invocation(
-        [
-            f"--repo={location.path if is_local else location.repository}",
-            f"--cache-dir={work_directory / 'cache'}",
-        ],
+        [f"--repo={location.path if is_local else location.repository}"],
         {
             **{name: text for name, text in inherited if name.lower() in _PROXY_VARIABLES},
             "PATH": os.pathsep.join(os.get_exec_path()),

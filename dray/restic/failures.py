@@ -28,6 +28,7 @@ class Failure(enum.Enum):
     TARGET_FULL = "target-full"
     BAD_HOST_KEY = "bad-host-key"
     BAD_CERTIFICATE = "bad-certificate"
+    DELETION_FORBIDDEN = "deletion-forbidden"
     ACCESS_DENIED = "access-denied"
     UNREACHABLE = "unreachable"
     DAMAGED = "damaged"
@@ -39,7 +40,8 @@ class Failure(enum.Enum):
 
 # restic retries these for up to 15 minutes, in vain.
 PERMANENT_FAILURES: Final = frozenset(
-    {Failure.TARGET_FULL, Failure.LOCAL_DISK_FULL, Failure.BAD_CERTIFICATE, Failure.ACCESS_DENIED}
+    {Failure.TARGET_FULL, Failure.LOCAL_DISK_FULL, Failure.BAD_CERTIFICATE}
+    | {Failure.ACCESS_DENIED, Failure.DELETION_FORBIDDEN}
 )
 
 # The first match wins: a cause comes before the failures that follow from it.
@@ -51,6 +53,8 @@ _PATTERN_BY_FAILURE: Final = {
     r"|write.*ssh_fx_failure",  # OpenSSH has no code for a full disk
     Failure.BAD_HOST_KEY: r"host key verification failed",
     Failure.BAD_CERTIFICATE: r"x509: |failed to verify certificate|cannot parse root certificate",
+    Failure.DELETION_FORBIDDEN: r"Remove\(<\w+/\w+>\).*(denied|forbidden|not permitted|worm"
+    r"|object ?lock|retention|immutab)",
     Failure.ACCESS_DENIED: r"access ?denied|permission denied|read-only file system|forbidden"
     r"|access key id|signature we calculated|no credentials found|operation not permitted",
     Failure.UNREACHABLE: r"connection (refused|reset|closed|lost|timed out|already closed)"
@@ -114,6 +118,8 @@ def has_failure(error: DrayError, failure: Failure) -> bool:
 
 def build_error(failure: Failure, line: str, url: str, kind: LocationKind) -> DrayError:
     """Return the error for a failure; `line` is restic's, without secrets."""
+    if failure is Failure.DAMAGED and kind is LocationKind.S3 and "unexpected EOF" in line:
+        failure = Failure.UNREACHABLE  # an object is stored whole, so its download was cut
     detail = re.sub(r"^(Fatal: |subprocess ssh: )+|^.* retrying after \S+ ", "", line)
     if len(detail) > _DETAIL_CHARACTERS_MAX:  # Go puts the cause last
         detail = f"…{detail[-_DETAIL_CHARACTERS_MAX:]}"
@@ -161,6 +167,11 @@ def _describe_target_failure(
             f"access to {url} is denied: {detail}",
             _ACCESS_HINT_BY_KIND.get(kind, "check that root may write to the directory"),
         ),
+        Failure.DELETION_FORBIDDEN: (
+            ErrorCode.PERMISSION_DENIED,
+            f"the backup target {url} forbids deleting: {detail}",
+            "allow deleting, or run `restic forget` and `restic prune` with credentials that may",
+        ),
         Failure.BAD_CERTIFICATE: (
             ErrorCode.FAILED_PRECONDITION,
             f"the TLS certificate of {url} is not trusted: {detail.rpartition('x509: ')[2]}",
@@ -199,7 +210,7 @@ def _describe_failure(failure: Failure, detail: str, url: str) -> tuple[ErrorCod
         Failure.DAMAGED: (
             ErrorCode.DATA_LOSS,
             f"the repository at {url} {DAMAGE_TEXT}: {detail}",
-            "try another backup, and run `restic check --read-data` on the repository",
+            "make a new backup, or restore another one",
         ),
         Failure.UNREADABLE: (
             ErrorCode.FAILED_PRECONDITION,

@@ -37,6 +37,7 @@ class Output:
         abort: The reason to stop restic early, with a line that describes it.
         file_error: The first file that could not be backed up or restored, with the cause.
         is_file_error_vague: It has no cause, or one that reading a file cannot have.
+        has_left_lock: The target refused to remove a lock.
         has_vanished_files: Whether files were deleted during a backup that allows that.
         unexplained_paths: Those of them for which restic gave no cause; the caller checks them.
     """
@@ -48,6 +49,7 @@ class Output:
         on_progress: Progress | None = None,
         *,
         may_change: bool = False,
+        on_line: Callable[[str], None] | None = None,
     ) -> None:
         """Start empty. Errors about paths in `local_directories` are not the target's."""
         self.data = bytearray()
@@ -56,6 +58,7 @@ class Output:
         self.abort: tuple[Failure, str] | None = None
         self.file_error = ""
         self.is_file_error_vague = False
+        self.has_left_lock = False
         self.has_vanished_files = False
         self.unexplained_paths: list[str] = []
         self._secrets = [
@@ -65,10 +68,13 @@ class Output:
         self._on_progress = on_progress
         self._progress: tuple[int, int] | None = None
         self._may_change = may_change
+        self._on_line = on_line
         self._retry_times_by_request: dict[str, tuple[float, float]] = {}
 
     def add_line(self, line: str, now_s: float, *, is_error: bool) -> None:
         """Process a line of either stream."""
+        if self._on_line is not None:
+            self._on_line(line)
         message = None
         if line.lstrip("\r\x1b[2K").startswith("{"):
             with contextlib.suppress(ValueError):  # not JSON, so it is plain text
@@ -108,6 +114,8 @@ class Output:
             case "exit_error":
                 for line in str(message.get("message")).splitlines():
                     self._add_error(line, now_s)
+            case "error" if "message" in message:  # of `check`, which goes on
+                self._add_error(str(message["message"]), now_s)
             case "error" if message.get("during") == "archival":
                 self._add_archival_error(str(message.get("item")), message.get("error") or {})
             case "error" if message.get("during") != "scan":  # the scan only estimates the total
@@ -134,10 +142,19 @@ class Output:
             for earlier in [text for text in self.errors if text.startswith(match[1])]:
                 self.errors.remove(earlier)
             return
+        failure = classify_line(line, self._local_directories)
+        is_unlocking = line.startswith(("Remove(<lock/", "error while unlocking"))
+        if is_unlocking and failure is not Failure.UNREACHABLE:
+            self.has_left_lock = True  # the command's own work is not affected
+            return
         self.errors.append(line)
-        if line.startswith("ignoring error for") and not self.file_error:
+        if line.startswith("will remove packfile") or (
+            line.startswith("failed to load blob") and failure is not Failure.DAMAGED
+        ):  # `repair packs` would go on, and delete what it could not download
+            self.abort = self.abort or (Failure.UNREACHABLE, line)
+        elif line.startswith("ignoring error for") and not self.file_error:
             self.file_error = line  # the restore has failed, so the remaining files do not matter
-            self.abort = self.abort or (classify_line(line, self._local_directories), line)
+            self.abort = self.abort or (failure, line)
         elif match := re.match(r"(.+?) returned error, retrying after (\S+): ", line):
             failure, _ = find_failure(self.errors, self._local_directories)
             if self._is_retry_overdue(match[1], match[2], now_s) or failure in PERMANENT_FAILURES:

@@ -50,7 +50,7 @@ class Command:
     stdin: IO[bytes] | socket.socket | None = None
     collects_output: bool = False
     on_written: Callable[[int], None] | None = None
-    stdout: socket.socket | None = None
+    stdout: IO[bytes] | socket.socket | None = None
     held: socket.socket | None = None
 
 

@@ -24,9 +24,11 @@ from dray.restic.access import RepositoryAccess
 from dray.restic.failures import Failure, find_failure, has_failure
 from dray.restic.location import LocationKind
 from dray.restic.output import Output, Progress
+from dray.restic.repair import list_damaged_snapshots, repair_repository
 from dray.restic.runner import Call, Runner
 from dray.restic.snapshots import SNAPSHOT_ID_PATTERN, BackupSummary, Snapshot
 from dray.restic.streams import read_output, run_with_input
+from dray.restic.tree_check import refuse_duplicate_names
 from dray.utils import strict_path
 from dray.utils.chunks import prepend_chunk
 
@@ -39,6 +41,7 @@ _FORGET_BATCH_MAX: Final = 1_000
 _FULL_ID_DIGITS: Final = 64
 _SPARSE_VERSION: Final = (0, 15)
 _RESTORE_PROGRESS_VERSION: Final = (0, 16)
+_CONFINED_RESTORE_VERSION: Final = (0, 20)
 _REPOSITORY_DIRECTORIES: Final = frozenset({"data", "index", "keys", "locks", "snapshots"})
 
 
@@ -137,11 +140,43 @@ class Repository:
         complete, _ = _split_incomplete(await self._read_snapshots(*filters))
         return [_drop_run_tag(snapshot) for snapshot in complete]
 
-    async def measure(self, snapshot_id: str) -> int:
+    async def measure(self, snapshot_id: str, cache_directory: str = "") -> int:
         """Return the size of a snapshot's files in bytes. Takes no lock."""
         _check_snapshot_ids([snapshot_id])
-        statistics, _ = await self._runner.read_json("stats", snapshot_id)
+        statistics, _ = await self._runner.read_json(
+            "stats", snapshot_id, cache_directory=cache_directory
+        )
         return int(statistics["total_size"])
+
+    async def read_through(
+        self, snapshot_id: str, cache_directory: str, *, on_progress: Progress
+    ) -> None:
+        """Download a snapshot and check its checksums, without storing it. Takes no lock.
+
+        Args:
+            cache_directory: An empty one: the usual cache would hide damaged metadata.
+        """
+        # This also reads every directory; an older `dump` silently ends at one that is damaged.
+        total_bytes = await self.measure(snapshot_id, cache_directory)
+        with await asyncio.to_thread(open, os.devnull, "wb") as nowhere:
+            call = Call(
+                ("--no-lock", "dump", snapshot_id, "/"),
+                stdout=nowhere,
+                on_written=lambda done: on_progress(min(done, total_bytes), total_bytes),
+                cache_directory=cache_directory,
+            )
+            await self._runner.run_once(call)
+
+    async def repair(self, cache_directory: str) -> None:
+        """Make sure that no new backup can reuse damaged data; see `repair_repository`."""
+        await repair_repository(self._runner, cache_directory)
+
+    async def list_damaged(self) -> list[str] | None:
+        """Return the snapshots that lack data after a repair; None: restic is too old to tell."""
+        if (prefixes := await list_damaged_snapshots(self._runner)) is None:
+            return None
+        snapshot_ids = (snapshot.snapshot_id for snapshot in await self._read_snapshots())
+        return [snapshot_id for snapshot_id in snapshot_ids if snapshot_id[:8] in prefixes]
 
     async def restore(self, snapshot_id: str, parent: str, *, on_progress: Progress) -> str:
         """Restore and verify a snapshot in an empty directory. Takes no lock.
@@ -156,6 +191,8 @@ class Repository:
         if await runner.call_file_system(os.listdir, parent):
             raise FailedPrecondition(f"cannot restore into {parent}: it is not empty")
         version = await runner.read_version()
+        if version < _CONFINED_RESTORE_VERSION:
+            await refuse_duplicate_names(runner, snapshot_id)
         target = await runner.call_file_system(os.path.abspath, parent)
         arguments = ["--no-lock", "restore", snapshot_id, "--verify", f"--target={target}"]
         if version >= _SPARSE_VERSION:
@@ -178,8 +215,15 @@ class Repository:
     async def forget(self, snapshot_ids: Sequence[str]) -> None:
         """Remove snapshots, ignoring unknown ids. Their data stays until `prune`."""
         _check_snapshot_ids(snapshot_ids)
-        for start in range(0, len(snapshot_ids), _FORGET_BATCH_MAX):
-            batch = snapshot_ids[start : start + _FORGET_BATCH_MAX]
+        # Since 0.20, an unknown id fails the command.
+        listing = await self._runner.run_once(
+            Call(("--no-lock", "list", "snapshots"), collects_output=True)
+        )
+        stored = listing.data.decode(errors="replace").split()
+        prefixes = tuple(snapshot_ids)
+        present = [snapshot_id for snapshot_id in stored if snapshot_id.startswith(prefixes)]
+        for start in range(0, len(present), _FORGET_BATCH_MAX):
+            batch = present[start : start + _FORGET_BATCH_MAX]
             await self._runner.run(Call(("forget", *batch)))
 
     async def prune(self) -> None:
@@ -192,6 +236,11 @@ class Repository:
         try:
             await self._runner.run(Call(("prune", "--cleanup-cache")))
         except DrayError as error:
+            if has_failure(error, Failure.DAMAGED):
+                error.hint = (
+                    "no space is freed while a backup lacks data; `dray volume list-backups` marks "
+                    "those: save what you need from them, then run `dray backup-target rm-backup`"
+                )
             if not has_failure(error, Failure.TARGET_FULL):
                 raise
             await self._runner.run(Call(("prune", "--max-repack-size=0")))  # repacking needs space

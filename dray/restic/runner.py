@@ -52,6 +52,8 @@ class Call:
         on_written: Receives the number of bytes that restic has written.
         may_change: Files may vanish during the backup.
         on_output: Receives the output object before restic starts, to inspect after a failure.
+        on_line: Receives each line of both streams.
+        cache_directory: Replaces the cache in the work directory.
     """
 
     arguments: Sequence[str]
@@ -59,13 +61,15 @@ class Call:
     new_password: str = dataclasses.field(default="", repr=False)
     directory: str = "/"
     stdin: IO[bytes] | socket.socket | None = None
-    stdout: socket.socket | None = None
+    stdout: IO[bytes] | socket.socket | None = None
     held: socket.socket | None = None
     collects_output: bool = False
     on_progress: Progress | None = None
     on_written: Callable[[int], None] | None = None
     may_change: bool = False
     on_output: Callable[[Output], None] | None = None
+    on_line: Callable[[str], None] | None = None
+    cache_directory: str = ""
 
 
 class Runner:
@@ -116,17 +120,20 @@ class Runner:
         access = self.access
         if call.password is not None:
             access = dataclasses.replace(access, password=call.password)
+        cache_directory = call.cache_directory or str(self.work_directory / "cache")
         output = Output(
             (access.password, call.new_password, access.s3_access_key, access.s3_secret_key),
-            (str(self.work_directory / "cache"), str(self.work_directory / "tmp")),
+            (cache_directory, str(self.work_directory / "tmp")),
             call.on_progress,
             may_change=call.may_change,
+            on_line=call.on_line,
         )
         if call.on_output is not None:
             call.on_output(output)
         invocation = await self._prepare(access)
         with invocation.files:
-            argv = [*self._program, *invocation.options, *call.arguments]
+            argv = [*self._program, *invocation.options, f"--cache-dir={cache_directory}"]
+            argv += call.arguments
             if call.new_password:
                 path = await asyncio.to_thread(invocation.share_secret, call.new_password)
                 argv.append(f"--new-password-file={path}")
@@ -148,14 +155,19 @@ class Runner:
                 log = await asyncio.to_thread(Path(invocation.ssh_log).read_bytes)
                 for line in log.decode(errors="replace").splitlines():
                     output.add_line(line, 0.0, is_error=True)
+        await self._raise_if_failed(call, status, output)
+        return output
+
+    async def _raise_if_failed(self, call: Call, status: int | None, output: Output) -> None:
         if output.unexplained_paths:
             paths = output.unexplained_paths
             if path := await self.call_file_system(_find_existing_path, call.directory, paths):
                 output.add_unreadable_file(path, "")
         is_complete = status == 0 or (status == _INCOMPLETE_STATUS and output.has_vanished_files)
         if is_complete and output.abort is None:
-            return output
-        if status == _INCOMPLETE_STATUS and not output.file_error:
+            return
+        # `forget` has the same status for a snapshot that it could not remove.
+        if status == _INCOMPLETE_STATUS and "backup" in call.arguments and not output.file_error:
             output.add_unreadable_file("restic did not name it", "")
         failure, line = output.find_failure()
         if failure is Failure.UNREADABLE and output.is_file_error_vague:
@@ -165,10 +177,10 @@ class Runner:
                 failure, line = Failure.LOCAL_DISK_FULL, str(self.work_directory)
         raise self.build_error(failure, line or f"exit status {status}")
 
-    async def read_json(self, *arguments: str) -> tuple[Any, Output]:
+    async def read_json(self, *arguments: str, cache_directory: str = "") -> tuple[Any, Output]:
         """Run a command that takes no lock, and return the JSON value that it prints."""
         call = Call(("--no-lock", "--json", *arguments), collects_output=True)
-        output = await self.run_once(call)
+        output = await self.run_once(dataclasses.replace(call, cache_directory=cache_directory))
         try:
             return await asyncio.to_thread(json.loads, output.data), output
         except ValueError:
@@ -235,8 +247,14 @@ class Runner:
                 lock, _ = await self.read_json("cat", "lock", lock_id.decode())
                 if await asyncio.to_thread(_is_process_id_reused, lock):
                     return
-        if lock_ids:
-            await self.run_once(Call(("unlock",)))
+        outputs: list[Output] = []
+        try:
+            if lock_ids:
+                await self.run_once(Call(("unlock",), on_output=outputs.append))
+        except DrayError:
+            if not any(output.has_left_lock for output in outputs):
+                raise
+            raise self.build_error(Failure.DELETION_FORBIDDEN, "not even a lock") from None
 
 
 def _find_existing_path(directory: str, paths: Sequence[str]) -> str:

@@ -3,9 +3,14 @@
 import json
 import os
 import subprocess
+import sys
 
 import pytest
 
+from dray.bundle.builder.go_programs import build_go_programs
+from dray.bundle.builder.go_toolchain import find_local_platform
+from dray.bundle.builder.workspace import Workspace
+from tests.integration.restic import test_damage
 from tests.lab import upstream
 from tests.support.servers.restic import back_up, fail, open_repository, restore, run
 
@@ -51,3 +56,16 @@ def test_current_restic_restores_an_s3_backup_made_by_debians_restic(
         restored = run(restore(repository, snapshot_id, tmp_path / f"out{index}"))
         assert (restored / "file").read_text() == "data"
         monkeypatch.setenv("PATH", str(upstream.build("restic-0.18")), prepend=os.pathsep)
+
+
+@pytest.mark.timeout(3600)  # the first run compiles it
+@pytest.mark.parametrize("source", ["bundle", "restic-0.18"])
+def test_a_restic_that_can_repair_passes_the_tests_of_damage(monkeypatch, source):
+    """Debian's cannot, so the integration layer tests only its refusal. 0.18 is the oldest."""
+    if source == "bundle":
+        modules = build_go_programs(Workspace(os.environ, print), find_local_platform()[1])
+        directory = next(path for module in modules for path in module.glob("bin"))
+    else:
+        directory = upstream.build(source)
+    monkeypatch.setenv("PATH", str(directory), prepend=os.pathsep)
+    subprocess.run((sys.executable, "-m", "pytest", test_damage.__file__), check=True)

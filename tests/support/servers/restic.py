@@ -54,6 +54,32 @@ def write_snapshot(repository: Path, unix_s: float) -> str:
     return _store(repository / "snapshots", _encrypt(_MASTER_KEY, snapshot)).name
 
 
+def write_tree(repository: Path, entries: list[dict]) -> str:
+    """Add a snapshot of arbitrary entries without content; a directory has its own `entries`."""
+    pack, blobs = bytearray(), []
+
+    def add_tree(nodes: list[dict]) -> str:
+        tree = {
+            "nodes": [
+                {"mode": 0o700, "content": [], **node}
+                | ({"subtree": add_tree(node["entries"])} if "entries" in node else {})
+                for node in nodes
+            ]
+        }
+        tree_id = hashlib.sha256(json.dumps(tree).encode()).hexdigest()
+        blob = _encrypt(_MASTER_KEY, tree)
+        blobs.append({"id": tree_id, "type": "tree", "offset": len(pack), "length": len(blob)})
+        pack.extend(blob)
+        return tree_id
+
+    snapshot = {"time": "2026-01-01T00:00:00Z", "tree": add_tree(entries), "paths": ["/data"]}
+    directory = repository / "data" / hashlib.sha256(pack).hexdigest()[:2]
+    directory.mkdir(exist_ok=True)
+    index = {"packs": [{"id": _store(directory, bytes(pack)).name, "blobs": blobs}]}
+    _store(repository / "index", _encrypt(_MASTER_KEY, index))
+    return _store(repository / "snapshots", _encrypt(_MASTER_KEY, snapshot)).name
+
+
 def _encode(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
