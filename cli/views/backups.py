@@ -46,6 +46,7 @@ def format_backup(backup: Backup) -> str:
     size = "" if backup.size_bytes is None else f", {format_size(backup.size_bytes)}"
     other = ", made by another cluster" if backup.is_of_other_cluster else ""
     suspect = ", suspiciously small" if backup.is_suspect else ""
+    suspect += ", DAMAGED" if backup.is_damaged else ""
     warning = f"; WARNING: {backup.warning}" if backup.warning else ""
     when = format_timestamp(backup.unix_s)
     return f"backup {backup.backup_id[:SHORT_ID_LENGTH]} ({when}{size}{suspect}{other}{warning})"
@@ -236,6 +237,7 @@ class BackupsView:
                 "is_before_restore": backup.is_before_restore,
                 "is_of_other_cluster": backup.is_of_other_cluster,
                 "is_suspect": backup.is_suspect,
+                "is_damaged": backup.is_damaged,
                 "is_manual": backup.is_manual,
             }
             for backup in self.backups
@@ -246,6 +248,7 @@ def _describe_origin(backup: Backup) -> str:
     notes = (
         "made by hand" if backup.is_manual else "",
         "replaced by a restore" if backup.is_before_restore else "",
+        "DAMAGED" if backup.is_damaged else "",
         "suspiciously small" if backup.is_suspect else "",
         "of another cluster" if backup.is_of_other_cluster else "",
     )

@@ -151,8 +151,8 @@ class VerificationJob:
     """Restores snapshots into temporary directories, and starts a database server on them.
 
     Attributes:
-        task_id: A task of the node, on which the checked container is modelled. Without one, only
-            the checksums are checked.
+        task_id: A task of the node, on which the checked container is modelled. Without one, the
+            snapshots are only read.
         sources: What to restore.
     """
 
@@ -174,6 +174,17 @@ class ExpiryJob:
 
 
 @dataclass(frozen=True, slots=True)
+class RepairJob:
+    """Repairs a damaged repository, and lists the snapshots that lack data afterwards.
+
+    Attributes:
+        only_lists: Only list them; the repository has been repaired.
+    """
+
+    only_lists: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class BackupJob:
     """One operation of a node on a restic repository. It has exactly one of the jobs.
 
@@ -192,6 +203,7 @@ class BackupJob:
         node_name: The name of the node that runs it, which snapshots record.
         announces_connections: The node keeps restic's connections for
             `OpenRelay.tunnel_connection`, and `TunnelData` only announces them.
+        repair: Repair the repository.
     """
 
     url: str
@@ -206,6 +218,7 @@ class BackupJob:
     expire: ExpiryJob | None = None
     node_name: str = ""
     announces_connections: bool = False
+    repair: RepairJob | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,13 +248,15 @@ class BackupReport:
         progress: The progress of the operation; sent every second.
         snapshots: Some of the listed snapshots; at most 1,000.
         saved: A new snapshot.
-        summary: One sentence on the result of a setup or a verification.
+        summary: One sentence on the result of a setup, a verification or a repair.
+        damaged_ids: The newest snapshots that lack data after a repair; at most 1,000.
     """
 
     progress: TransferProgress | None = None
     snapshots: tuple[StoredSnapshot, ...] = ()
     saved: SavedSnapshot | None = None
     summary: str = ""
+    damaged_ids: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -151,7 +151,7 @@ def find_service_problems(
     elif policy.hooks and not runners and absent is not None and not absent:
         message = "has hooks, but no long-running service mounts it"
         yield BackupProblem(policy, "", message, "remove `before` and `after`")
-    if policy.verify and len(runners) == 1:
+    if policy.has_verify_schedule and len(runners) == 1:
         check = runners[0].task.container.healthcheck
         if check is not None and check.kind is HealthcheckKind.DISABLED:
             message = f"needs a health check, but {runners[0].name} disables it"
@@ -181,7 +181,7 @@ def _check_named_service(
     elif not policy.is_mounted_by(service):
         message = f"names {service.name}, which does not mount {policy.volume[:200]}"
         yield BackupProblem(policy, "service", message, "name a service that mounts it")
-    elif service.mode.kind in JOB_KINDS and (policy.hooks or policy.verify):
+    elif service.mode.kind in JOB_KINDS and (policy.hooks or policy.has_verify_schedule):
         message = f"names the job {service.name}, which has no running container between its runs"
         yield BackupProblem(policy, "service", message, "name a long-running service")
 

@@ -25,7 +25,8 @@ class BackupPolicy:
         timezone: IANA time zone of `schedule`, `verify` and `keep_tiers`; empty: UTC.
         keep: How many of the newest scheduled backups are kept, 1 to 1,000. With 14, the default
             tiers keep a year of older ones too.
-        verify: When the newest backup is verified; empty: never.
+        verify: When the newest backup is restored and checked; "never": only on request. Empty: it
+            is read once a week, and no container is started on it.
         pause_s: The longest time for which writers may be frozen (`pause`), 0.1 to 300.
         is_consistent: Whether the backup shows a single moment. False: the files are read in place,
             with no pause and no local copy.
@@ -65,6 +66,11 @@ class BackupPolicy:
     def is_opt_out(self) -> bool:
         """Return whether it only keeps the cluster's default from applying (`backup: false`)."""
         return not self.target and self.schedule == ONLY_BY_HAND
+
+    @property
+    def has_verify_schedule(self) -> bool:
+        """Return whether a schedule starts a service's container on the backups."""
+        return self.verify not in ("", ONLY_BY_HAND)
 
     @property
     def mount_kind(self) -> MountKind:

@@ -92,6 +92,7 @@ class Backup:
         warning: If it was selected by time: which newer backups were skipped, and why.
         is_manual: A user has asked for the backup, so it does not expire.
         project: The volume's project; empty: the backup is of the cluster's state.
+        is_damaged: Some of its data is damaged or missing in the target, so it cannot be restored.
     """
 
     backup_id: str
@@ -106,6 +107,7 @@ class Backup:
     warning: str = ""
     is_manual: bool = False
     project: str = ""
+    is_damaged: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -354,6 +354,7 @@ class Backup(_message.Message):
     WARNING_FIELD_NUMBER: _builtins.int
     IS_MANUAL_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
+    IS_DAMAGED_FIELD_NUMBER: _builtins.int
     backup_id: _builtins.str
     """The id of restic's snapshot."""
     unix_s: _builtins.float
@@ -378,6 +379,8 @@ class Backup(_message.Message):
     """A user has asked for the backup, so it does not expire."""
     project: _builtins.str
     """The volume's project; empty: the backup is of the cluster's state."""
+    is_damaged: _builtins.bool
+    """Some of its data is damaged or missing in the target, so it cannot be restored."""
     def __init__(
         self,
         *,
@@ -393,10 +396,11 @@ class Backup(_message.Message):
         warning: _builtins.str = ...,
         is_manual: _builtins.bool = ...,
         project: _builtins.str = ...,
+        is_damaged: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup_id", b"backup_id", "is_before_restore", b"is_before_restore", "is_manual", b"is_manual", "is_of_other_cluster", b"is_of_other_cluster", "is_suspect", b"is_suspect", "node", b"node", "project", b"project", "size_bytes", b"size_bytes", "target", b"target", "unix_s", b"unix_s", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup_id", b"backup_id", "is_before_restore", b"is_before_restore", "is_damaged", b"is_damaged", "is_manual", b"is_manual", "is_of_other_cluster", b"is_of_other_cluster", "is_suspect", b"is_suspect", "node", b"node", "project", b"project", "size_bytes", b"size_bytes", "target", b"target", "unix_s", b"unix_s", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015
@@ -789,8 +793,8 @@ class VerificationJob(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     SOURCES_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
-    """A task of the node, on which the checked container is modelled. Without one, only the checksums
-    are checked.
+    """A task of the node, on which the checked container is modelled. Without one, the snapshots
+    are only read.
     """
     @_builtins.property
     def sources(self) -> _containers.RepeatedCompositeFieldContainer[Global___VerifiedSource]:
@@ -839,6 +843,28 @@ class ExpiryJob(_message.Message):
 Global___ExpiryJob: _TypeAlias = ExpiryJob  # noqa: Y015
 
 @_typing.final
+class RepairJob(_message.Message):
+    """Repairs a damaged repository, and lists the snapshots that lack data afterwards."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ONLY_LISTS_FIELD_NUMBER: _builtins.int
+    only_lists: _builtins.bool
+    """Only list them; the repository has been repaired."""
+    def __init__(
+        self,
+        *,
+        only_lists: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_lists", b"only_lists"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RepairJob: _TypeAlias = RepairJob  # noqa: Y015
+
+@_typing.final
 class BackupJob(_message.Message):
     """One operation of a node on a restic repository. It has exactly one of the jobs.
     python: required=url,credentials
@@ -858,6 +884,7 @@ class BackupJob(_message.Message):
     EXPIRE_FIELD_NUMBER: _builtins.int
     NODE_NAME_FIELD_NUMBER: _builtins.int
     ANNOUNCES_CONNECTIONS_FIELD_NUMBER: _builtins.int
+    REPAIR_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     """The repository."""
     is_tunneled: _builtins.bool
@@ -900,6 +927,10 @@ class BackupJob(_message.Message):
     def expire(self) -> Global___ExpiryJob:
         """Remove snapshots."""
 
+    @_builtins.property
+    def repair(self) -> Global___RepairJob:
+        """Repair the repository."""
+
     def __init__(
         self,
         *,
@@ -915,10 +946,11 @@ class BackupJob(_message.Message):
         expire: Global___ExpiryJob | None = ...,
         node_name: _builtins.str = ...,
         announces_connections: _builtins.bool = ...,
+        repair: Global___RepairJob | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "query", b"query", "restore", b"restore", "setup", b"setup", "store", b"store", "verify", b"verify"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "query", b"query", "repair", b"repair", "restore", b"restore", "setup", b"setup", "store", b"store", "verify", b"verify"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["announces_connections", b"announces_connections", "back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "is_tunneled", b"is_tunneled", "node_name", b"node_name", "query", b"query", "restore", b"restore", "setup", b"setup", "store", b"store", "url", b"url", "verify", b"verify"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["announces_connections", b"announces_connections", "back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "is_tunneled", b"is_tunneled", "node_name", b"node_name", "query", b"query", "repair", b"repair", "restore", b"restore", "setup", b"setup", "store", b"store", "url", b"url", "verify", b"verify"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -976,8 +1008,9 @@ class BackupReport(_message.Message):
     SNAPSHOTS_FIELD_NUMBER: _builtins.int
     SAVED_FIELD_NUMBER: _builtins.int
     SUMMARY_FIELD_NUMBER: _builtins.int
+    DAMAGED_IDS_FIELD_NUMBER: _builtins.int
     summary: _builtins.str
-    """One sentence on the result of a setup or a verification."""
+    """One sentence on the result of a setup, a verification or a repair."""
     @_builtins.property
     def progress(self) -> Global___TransferProgress:
         """The progress of the operation; sent every second."""
@@ -990,6 +1023,10 @@ class BackupReport(_message.Message):
     def saved(self) -> Global___SavedSnapshot:
         """A new snapshot."""
 
+    @_builtins.property
+    def damaged_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The newest snapshots that lack data after a repair; at most 1,000."""
+
     def __init__(
         self,
         *,
@@ -997,10 +1034,11 @@ class BackupReport(_message.Message):
         snapshots: _abc.Iterable[Global___StoredSnapshot] | None = ...,
         saved: Global___SavedSnapshot | None = ...,
         summary: _builtins.str = ...,
+        damaged_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress", "saved", b"saved"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["progress", b"progress", "saved", b"saved", "snapshots", b"snapshots", "summary", b"summary"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["damaged_ids", b"damaged_ids", "progress", b"progress", "saved", b"saved", "snapshots", b"snapshots", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

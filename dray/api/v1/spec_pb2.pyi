@@ -3908,7 +3908,9 @@ class BackupPolicy(_message.Message):
     a year of older ones too. Absent: 14.
     """
     verify: _builtins.str
-    """When the newest backup is restored and health-checked; empty: never."""
+    """When the newest backup is restored and health-checked; "never": only on request. Empty: it is
+    read once a week.
+    """
     pause_s: _builtins.float
     """The longest time for which writers may be frozen, 0.1 to 300 seconds. Absent: 10."""
     is_consistent: _builtins.bool

@@ -437,7 +437,8 @@ BACKUP_KEYS: Final = (
     KeySpec(
         "verify",
         XDrayValueKind.STRING,
-        "Schedule on which the newest backup is verified; never by default.",
+        "Schedule on which the newest backup is restored, and a database is started on it. By "
+        "default, it is read once a week; `never` turns that off.",
     ),
     KeySpec(
         "pause",

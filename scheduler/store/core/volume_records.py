@@ -186,6 +186,11 @@ class BackupTargetRecord:
         created_unix_s: When it was added with this URL.
         cluster_backups: The backups of the cluster's state.
         expiries: The removals of old backups that also freed their space.
+        damage: What has shown that the repository is damaged; empty: nothing, since its last
+            repair.
+        repairs: The repairs of such damage.
+        repair_delay_s: How long after a failed repair the next one starts.
+        damaged_backup_ids: The backups that cannot be restored.
     """
 
     name: str
@@ -195,6 +200,10 @@ class BackupTargetRecord:
     created_unix_s: float = 0.0
     cluster_backups: RunHistory = RunHistory()
     expiries: RunHistory = RunHistory()
+    damage: str = ""
+    repairs: RunHistory = RunHistory()
+    repair_delay_s: float = 0.0
+    damaged_backup_ids: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,6 +220,9 @@ class BackupStatus:
         doubted_since_unix_s: While verifications fail: when the first backup that failed one
             began; else 0.
         label: The name under which its backups are tagged; empty: unknown.
+        weekly_since_unix_s: When weekly verifications began to apply; 0: an earlier release has
+            written this.
+        is_read_failure: The failed verifications have only read the backup.
         is_file: A backup has found that the path is no directory, so the default leaves it out.
     """
 
@@ -225,6 +237,8 @@ class BackupStatus:
     verified_backup_id: str = ""
     doubted_since_unix_s: float = 0.0
     label: str = ""
+    weekly_since_unix_s: float = 0.0
+    is_read_failure: bool = False
     is_file: bool = False
 
 

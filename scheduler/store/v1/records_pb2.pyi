@@ -2753,6 +2753,10 @@ class BackupTargetRecord(_message.Message):
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     CLUSTER_BACKUPS_FIELD_NUMBER: _builtins.int
     EXPIRIES_FIELD_NUMBER: _builtins.int
+    DAMAGE_FIELD_NUMBER: _builtins.int
+    REPAIRS_FIELD_NUMBER: _builtins.int
+    REPAIR_DELAY_S_FIELD_NUMBER: _builtins.int
+    DAMAGED_BACKUP_IDS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Its name."""
     credentials: _builtins.bytes
@@ -2761,6 +2765,10 @@ class BackupTargetRecord(_message.Message):
     """Number of the key that encrypted them; 0: they are not encrypted."""
     created_unix_s: _builtins.float
     """When it was added with this URL."""
+    damage: _builtins.str
+    """What has shown that the repository is damaged; empty: nothing, since its last repair."""
+    repair_delay_s: _builtins.float
+    """How long after a failed repair the next one starts."""
     @_builtins.property
     def spec(self) -> _backup_pb2.BackupTargetSpec:
         """Where it is."""
@@ -2773,6 +2781,14 @@ class BackupTargetRecord(_message.Message):
     def expiries(self) -> _backup_pb2.RunHistory:
         """The removals of old backups that also freed their space."""
 
+    @_builtins.property
+    def repairs(self) -> _backup_pb2.RunHistory:
+        """The repairs of such damage."""
+
+    @_builtins.property
+    def damaged_backup_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The backups that cannot be restored."""
+
     def __init__(
         self,
         *,
@@ -2783,10 +2799,14 @@ class BackupTargetRecord(_message.Message):
         created_unix_s: _builtins.float = ...,
         cluster_backups: _backup_pb2.RunHistory | None = ...,
         expiries: _backup_pb2.RunHistory | None = ...,
+        damage: _builtins.str = ...,
+        repairs: _backup_pb2.RunHistory | None = ...,
+        repair_delay_s: _builtins.float = ...,
+        damaged_backup_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "expiries", b"expiries", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "expiries", b"expiries", "repairs", b"repairs", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "created_unix_s", b"created_unix_s", "credentials", b"credentials", "expiries", b"expiries", "name", b"name", "sealed_by", b"sealed_by", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "created_unix_s", b"created_unix_s", "credentials", b"credentials", "damage", b"damage", "damaged_backup_ids", b"damaged_backup_ids", "expiries", b"expiries", "name", b"name", "repair_delay_s", b"repair_delay_s", "repairs", b"repairs", "sealed_by", b"sealed_by", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2809,6 +2829,8 @@ class BackupStatus(_message.Message):
     VERIFIED_BACKUP_ID_FIELD_NUMBER: _builtins.int
     DOUBTED_SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     LABEL_FIELD_NUMBER: _builtins.int
+    WEEKLY_SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
+    IS_READ_FAILURE_FIELD_NUMBER: _builtins.int
     IS_FILE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
@@ -2828,6 +2850,10 @@ class BackupStatus(_message.Message):
     """While verifications fail: when the first backup that failed one began; else 0."""
     label: _builtins.str
     """The name under which its backups are tagged; empty: it is not known."""
+    weekly_since_unix_s: _builtins.float
+    """When weekly verifications began to apply; 0: an earlier release has written this."""
+    is_read_failure: _builtins.bool
+    """The failed verifications have only read the backup."""
     is_file: _builtins.bool
     """A backup has found that the path is no directory, so the default leaves it out."""
     @_builtins.property
@@ -2852,11 +2878,13 @@ class BackupStatus(_message.Message):
         verified_backup_id: _builtins.str = ...,
         doubted_since_unix_s: _builtins.float = ...,
         label: _builtins.str = ...,
+        weekly_since_unix_s: _builtins.float = ...,
+        is_read_failure: _builtins.bool = ...,
         is_file: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "verifications", b"verifications"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "doubted_since_unix_s", b"doubted_since_unix_s", "is_file", b"is_file", "label", b"label", "project", b"project", "shrinkage", b"shrinkage", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "verified_backup_id", b"verified_backup_id", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "doubted_since_unix_s", b"doubted_since_unix_s", "is_file", b"is_file", "is_read_failure", b"is_read_failure", "label", b"label", "project", b"project", "shrinkage", b"shrinkage", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "verified_backup_id", b"verified_backup_id", "volume", b"volume", "warning", b"warning", "weekly_since_unix_s", b"weekly_since_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -81,6 +81,7 @@ class Nodes:
     def __init__(self) -> None:
         self.snapshots, self.jobs, self.count = [], [], 0
         self.tags = ()  # that a node adds
+        self.damaged_ids = []  # that a repair reports
         self.changed = asyncio.Event()
 
     async def before(self, job):
@@ -115,6 +116,8 @@ class Nodes:
             self.snapshots = [item for item in self.snapshots if item.snapshot_id not in gone]
         if job.verify:
             yield BackupReport(summary=CHECKSUMS_VERIFIED)
+        if job.repair:
+            yield BackupReport(summary="it is repaired", damaged_ids=tuple(self.damaged_ids))
         if job.setup:
             yield BackupReport(summary="created")
 
@@ -260,32 +263,6 @@ async def test_a_restore_fails_and_keeps_the_pin_if_the_service_starts_meanwhile
         with pytest.raises(DrayError, match="shop/db has started on the volume meanwhile"):
             await drain(root.restore_volume("shop", "data", LATEST, node="n4"))
         assert made.first.mirror.snapshot.volume_pins[DATA].node_id == node_id(2)
-
-
-async def test_damage_is_reported_until_a_newer_backup_is_restored():
-    """A backup that succeeds proves nothing: it may reuse the damaged blocks."""
-    async with shop() as (made, root, nodes):
-
-        async def find_problem():
-            return (await root.list_protected_volumes()).volumes[0].verifications.problem
-
-        async def damage(job):
-            if job.restore:
-                raise build_error(Failure.DAMAGED, "", job.url, LocationKind.S3)
-
-        await drain(root.back_up_volume("shop", "data"))
-        await made.assign({2: []})
-        nodes.before = damage
-        with pytest.raises(DrayError, match="damaged"):
-            await drain(root.restore_volume("shop", "data", LATEST))
-        del nodes.before
-        await drain(root.back_up_volume("shop", "data"))
-        await drain(root.restore_volume("shop", "data", LATEST))  # it is dated to 1970
-        assert "damaged" in await find_problem()
-        nodes.count = int(made.first.clock.unix_s()) + 1
-        await drain(root.back_up_volume("shop", "data"))
-        await drain(root.restore_volume("shop", "data", LATEST))
-        assert not await find_problem()
 
 
 async def test_a_failed_verification_is_recorded():

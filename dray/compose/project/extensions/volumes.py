@@ -155,7 +155,7 @@ def _convert_schedules(cursor: ConfigCursor) -> tuple[str, str, str]:
         cursor.child("verify").report_load_error(
             "has another time zone than `schedule`", "set `timezone`, which applies to both"
         )
-    return schedule, "" if verify == ONLY_BY_HAND else verify, timezone
+    return schedule, verify, timezone
 
 
 def _convert_hook(cursor: ConfigCursor) -> Hook | None:

@@ -16,6 +16,7 @@ from dray.cluster.backup_jobs import (
     BackupReport,
     ExpiryJob,
     FileBackupJob,
+    RepairJob,
     RepositorySetup,
     SavedSnapshot,
     SnapshotQuery,
@@ -28,6 +29,7 @@ from dray.cluster.verification import CHECKSUMS_VERIFIED
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.machine.disk_space import free_bytes_min
+from dray.names import TaskId
 from dray.node.agent.agent import Agent
 from dray.node.features.volumes.backups.context import JobContext, ScratchDirectories
 from dray.node.features.volumes.backups.health_check import (
@@ -142,6 +144,8 @@ async def _dispatch(context: JobContext, job: BackupJob, archive: AsyncIterator[
             await restore_volume(context, restore)
         case BackupJob(verify=VerificationJob() as verification):
             await context.send(BackupReport(summary=await verify_backups(context, verification)))
+        case BackupJob(repair=RepairJob() as repair):
+            await _repair(context, repair)
         case BackupJob(expire=ExpiryJob() as expiry):
             if expiry.snapshot_ids:
                 await repository.forget(expiry.snapshot_ids)
@@ -161,6 +165,19 @@ async def _list_snapshots(context: JobContext, query: SnapshotQuery) -> None:
         await context.send(BackupReport(snapshots=part))
 
 
+async def _repair(context: JobContext, job: RepairJob) -> None:
+    context.begin_step("repairing the target")
+    if not job.only_lists:
+        async with context.scratch.create() as cache:
+            await context.repository.repair(cache)
+    damaged_ids = await context.repository.list_damaged()
+    if damaged_ids is None and job.only_lists:
+        raise FailedPrecondition(f"the restic of {context.node_name} cannot list damaged backups")
+    # An old restic gets here only if its check has found nothing.
+    newest = tuple(damaged_ids or ())[-SNAPSHOTS_PER_REPORT_MAX:]
+    await context.send(BackupReport(summary="it is repaired", damaged_ids=newest))
+
+
 async def _store_file(
     context: JobContext, job: FileBackupJob, archive: AsyncIterator[bytes]
 ) -> None:
@@ -169,6 +186,7 @@ async def _store_file(
     summary = await context.repository.back_up_stream(
         archive, job.name, tags=job.tags, host=host, unix_s=now_s
     )
+    await _read_through(context, summary.snapshot_id)  # it is small, and has no other verification
     snapshot = StoredSnapshot(summary.snapshot_id, now_s, host, job.tags)
     warning = await context.describe_shared_disk(str(context.agent.data_directory))
     saved = SavedSnapshot(job.name, snapshot, summary.added_bytes, warning=warning)
@@ -197,22 +215,44 @@ async def restore_volume(context: JobContext, job: VolumeRestoreJob) -> None:
 
 
 async def verify_backups(context: JobContext, job: VerificationJob) -> str:
-    """Restore snapshots beside their volumes, start a database on them, and say what was checked.
+    """Check the checksums of snapshots, start a database on them, and say what was checked.
 
     Raises:
         DrayError: They cannot be restored, or the database does not become healthy on them.
     """
+    if job.task_id is not None and (summary := await _restore_and_start(context, job, job.task_id)):
+        return summary
+    for source in job.sources:
+        await _read_through(context, source.snapshot_id)
+    if job.task_id is None:
+        return CHECKSUMS_VERIFIED
+    return f"{CHECKSUMS_VERIFIED}; {context.node_name} lacks the space to start a service on it"
+
+
+async def _read_through(context: JobContext, snapshot_id: str) -> None:
+    on_progress = context.begin_step("verifying")
+    async with context.scratch.create() as cache:
+        await context.repository.read_through(snapshot_id, cache, on_progress=on_progress)
+
+
+async def _restore_and_start(context: JobContext, job: VerificationJob, task_id: TaskId) -> str:
+    """Verify copies beside the volumes; return the summary, or "" if they do not fit there."""
     async with contextlib.AsyncExitStack() as stack:
         directories: dict[str, str] = {}
         for source in job.sources:
             near = ""
-            with contextlib.suppress(NotFound):
+            with contextlib.suppress(NotFound, FailedPrecondition):  # any directory will do
                 near = await context.volumes.locate_data("", source.name)
                 near = await locate_scratch(context.runtime, source.name, near)
+            async with context.scratch.create() as cache:  # the usual one hides damaged metadata
+                size_bytes = await context.repository.measure(source.snapshot_id, cache)
             parent = await stack.enter_async_context(context.scratch.create(near))
+            disk = await asyncio.to_thread(shutil.disk_usage, parent)
+            if disk.free - size_bytes < free_bytes_min(disk.total):
+                return ""
             directories[source.name] = await _download(context, source.snapshot_id, parent)
-        agent, task_id = context.agent, job.task_id
-        if task_id is None or not await is_database_server(agent, task_id, directories):
+        agent = context.agent
+        if not await is_database_server(agent, task_id, directories):
             return CHECKSUMS_VERIFIED
         context.begin_step("starting the database")
         proof = await check_restored_data(

@@ -93,7 +93,7 @@ def _find_conflicts(
 
 def _find_schedule_problems(policy: BackupPolicy) -> Iterator[BackupProblem]:
     schedules = {} if policy.schedule == ONLY_BY_HAND else {"schedule": policy.schedule}
-    schedules |= {"verify": policy.verify} if policy.verify else {}
+    schedules |= {"verify": policy.verify} if policy.has_verify_schedule else {}
     for key, text in schedules.items():
         try:
             Schedule.parse(expand_shorthand(text), policy.timezone)

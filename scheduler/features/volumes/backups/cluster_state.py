@@ -49,6 +49,7 @@ class ClusterStateBackups:
             try:
                 saved = await self._save(target, on_progress, is_manual=is_manual)
             except DrayError as error:
+                await operations.repairs.note_failure(target, error)
                 await operations.results.record_cluster_backup(target, error)
                 raise
             operations.activity.changed_targets.add(target.name)

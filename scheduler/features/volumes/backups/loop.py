@@ -1,4 +1,4 @@
-"""Starts the backups, verifications and expiries that are due, during a leader term."""
+"""Starts the backups, verifications, repairs and expiries that are due, during a leader term."""
 
 from __future__ import annotations
 
@@ -16,6 +16,12 @@ from dray.model import ONLY_BY_HAND, NodeCondition
 from dray.names import NodeId
 from dray.scheduler.features.volumes.backups.cluster_state import ClusterStateBackups
 from dray.scheduler.features.volumes.backups.operations import BackupOperations, expire_backups
+from dray.scheduler.features.volumes.core.backups.damage import (
+    derive_weekly_schedule,
+    has_damage,
+    is_repair_due,
+    needs_trial,
+)
 from dray.scheduler.features.volumes.core.backups.first import is_first_backup_due
 from dray.scheduler.features.volumes.core.backups.history import RunSlot, is_due, is_slow, may_start
 from dray.scheduler.features.volumes.core.backups.status import (
@@ -30,6 +36,7 @@ from dray.scheduler.features.volumes.core.backups.volumes import (
 from dray.scheduler.features.volumes.core.operations import Kind, VolumeBusy, raise_if_failed
 from dray.scheduler.features.volumes.runner import Runner
 from dray.scheduler.planning.jobs.schedule import Schedule
+from dray.scheduler.planning.reconcile.data.copies import is_node_lost
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set
 from dray.scheduler.planning.reconcile.data.users import list_services
 from dray.scheduler.store.core.codec import encode
@@ -50,6 +57,7 @@ EXPIRY_DELAY_MAX_S: Final = 3_600.0  # then backups wait, so that a busy target 
 EXPIRY_OVERDUE_S: Final = 86_400.0  # then a target that is never free is reported
 EXPIRY_RETRY_INTERVAL_S: Final = 3_600.0
 VERIFICATION_RETRIES_MAX: Final = 2  # each downloads a whole backup
+REPAIR_INTERVAL_MIN_S: Final = 300.0  # it stays due if its result cannot be stored
 _REMEMBERED_RUNS_MAX: Final = 10_000  # the latest ones; volumes come and go
 _STATUS_WRITES_MAX: Final = 50  # in one poll
 
@@ -66,11 +74,13 @@ class _Run:
     volume: PolicyVolume | None = None
     began_s: float = 0.0  # monotonic; set when it starts
     sets: frozenset[MemberSet] = frozenset()
+    is_background: bool = False  # see `RunSlot`; it has no `volume`
 
     def to_slot(self, now_s: float) -> RunSlot:
         """Return what it occupies."""
         project = self.volume.key.project if self.volume else ""
-        return RunSlot(project, self.target, self.node_id, now_s - self.began_s, self.sets)
+        age_s = now_s - self.began_s
+        return RunSlot(project, self.target, self.node_id, age_s, self.sets, self.is_background)
 
 
 class BackupLoop:
@@ -129,10 +139,14 @@ class BackupLoop:
         ]
         for volume in volumes:
             target = snapshot.backup_targets.get(volume.policy.target)
-            if target is not None and volume.pin and find_status(snapshot, volume) is None:
-                status = BackupStatus(
-                    volume.key.project, volume.key.volume, target.spec.url, self._clock.unix_s()
-                )
+            if target is None or volume.pin is None:
+                continue
+            now_s = self._clock.unix_s()
+            status = find_status(snapshot, volume) or BackupStatus(
+                volume.key.project, volume.key.volume, target.spec.url, now_s
+            )
+            if not status.weekly_since_unix_s:  # or an upgrade would make all of them due at once
+                status = replace(status, weekly_since_unix_s=now_s)
                 changes.append(
                     Put(backup_status_key(volume.key.project, volume.key.volume), encode(status))
                 )
@@ -143,7 +157,8 @@ class BackupLoop:
         targets, now_s = snapshot.backup_targets, self._clock.monotonic_s()
         held = {name for name, target in targets.items() if await self._expire(group, target)}
         snapshot = self._operations.environment.mirror.snapshot
-        for due in sorted(self._list_due_runs(snapshot), key=lambda run: run.last_unix_s):
+        due_runs = self._list_due_runs(snapshot)
+        for due in sorted(due_runs, key=lambda run: (run.is_background, run.last_unix_s)):
             users = list_services(snapshot, due.volume.key) if due.volume else ()
             sets = (find_set(snapshot, key) for key in users)
             run = replace(due, sets=frozenset(filter(None, sets)))
@@ -224,7 +239,8 @@ class BackupLoop:
         began_s = self._expiry_began_s.get(name, self._began_s)
         is_failing = bool(target.expiries.failures)
         is_retry_due = is_failing and now_s - began_s >= EXPIRY_RETRY_INTERVAL_S
-        if name not in activity.changed_targets and not is_retry_due:
+        # Until a damaged target is repaired, nobody knows which of its backups are whole.
+        if target.damage or (name not in activity.changed_targets and not is_retry_due):
             return False
         if users or has_manual_users:
             waited_s = now_s - self._changed_since_s.setdefault(name, now_s)
@@ -260,12 +276,24 @@ class BackupLoop:
             if self._is_due(name, target.spec.cluster_schedule, "", history, 0.0):
                 start = partial(self._cluster.back_up, target, _ignore)
                 yield _Run(name, target.name, None, history.succeeded_unix_s, start)
+            yield from self._list_repairs(target)
         for volume in list_policy_volumes(snapshot):
             if volume.pin is not None and (status := find_status(snapshot, volume)) is not None:
                 target = snapshot.backup_targets[volume.policy.target]
                 yield from self._list_volume_runs(
                     snapshot, volume, volume.pin.node_id, target, status
                 )
+
+    def _list_repairs(self, target: BackupTargetRecord) -> Iterator[_Run]:
+        repairs, name, now_s = (
+            self._operations.repairs,
+            ("repair", target.name),
+            self._clock.unix_s(),
+        )
+        is_recent = abs(now_s - self._started_unix_s.get(name, 0.0)) < REPAIR_INTERVAL_MIN_S
+        if is_repair_due(target, now_s) and not (is_recent or repairs.is_running(target)):
+            start = partial(repairs.repair, target, _ignore)
+            yield _Run(name, target.name, None, 0.0, start, is_background=True)
 
     def _list_volume_runs(
         self,
@@ -285,12 +313,22 @@ class BackupLoop:
             last_s = max(history.succeeded_unix_s, history.failed_unix_s)
             yield _Run(name, target.name, node_id, last_s, start, volume)
         name, history = ("verification", volume.display_name), status.verifications
-        if status.backups.succeeded_unix_s and self._is_due(
-            name, policy.verify, policy.timezone, history, since_s, VERIFICATION_RETRIES_MAX
+        schedule, retries_max = policy.verify, 0 if has_damage(status) else VERIFICATION_RETRIES_MAX
+        if not schedule and status.weekly_since_unix_s:
+            schedule = derive_weekly_schedule(snapshot.cluster.cluster_id, volume)
+            since_s = status.weekly_since_unix_s
+        if not status.backups.succeeded_unix_s or not self._is_due(
+            name, schedule, policy.timezone, history, since_s, retries_max
         ):
+            return
+        last_s = max(history.succeeded_unix_s, history.failed_unix_s)
+        if needs_trial(volume, status):
             start = partial(self._operate, Kind.VERIFY, volume, target)
-            last_s = max(history.succeeded_unix_s, history.failed_unix_s)
             yield _Run(name, target.name, node_id, last_s, start, volume)
+        elif not is_node_lost(snapshot, self._operations.repositories.observe_nodes(), node_id):
+            verify, newest = self._operations.verify, BackupSelection()
+            read = partial(verify, volume, target, newest, _ignore, only_reads=True)
+            yield _Run(name, target.name, node_id, last_s, read, is_background=True)
 
     def _is_due(
         self,

@@ -23,6 +23,7 @@ from dray.cluster.verification import CHECKSUMS_VERIFIED, FAILED_START_KEY
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.model import ONLY_BY_HAND, Hook, NodeRecord
 from dray.model.retention import resolve_retention
+from dray.scheduler.features.volumes.backups.repairs import Repairs
 from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
 from dray.scheduler.features.volumes.backups.results import ResultStore
 from dray.scheduler.features.volumes.core.backups import catalog
@@ -60,6 +61,7 @@ class BackupOperations:
         activity: The running operations.
         repositories: Runs jobs on nodes.
         results: Stores results and events.
+        repairs: Handles damaged targets.
     """
 
     def __init__(self, environment: SchedulerEnvironment) -> None:
@@ -68,6 +70,7 @@ class BackupOperations:
         self.activity = Activity()
         self.repositories = Repositories(environment)
         self.results = ResultStore(environment)
+        self.repairs = Repairs(environment, self.repositories, self.activity, self.results)
 
     async def back_up(
         self,
@@ -82,11 +85,16 @@ class BackupOperations:
         """Back up some volumes of one node at one instant, and store the results.
 
         With `accepts_size`, the backups are not suspect, however small they are. With `is_manual`,
-        they never expire.
+        they never expire. While the target is damaged, a backup counts once it has been read back.
 
         Raises:
             DrayError: It failed; `on_saved` has got the backups that are complete.
         """
+        repairs = self.repairs
+        if any(map(repairs.has_damage, group)):
+            await repairs.repair(target, on_progress, is_forced=is_manual)
+        damaged = [member for member in group if repairs.has_damage(member)]
+        is_doubted = any(repairs.is_doubted(member, target) for member in group)
         snapshot = self.environment.mirror.snapshot
         saved: dict[str, SavedSnapshot] = {}
         gaps = {volume.name_on_node: self._describe_gap(snapshot, volume) for volume in group}
@@ -96,7 +104,8 @@ class BackupOperations:
                 warnings = filter(None, (gaps.get(report.saved.name), report.saved.warning))
                 made = saved[report.saved.name] = replace(report.saved, warning="; ".join(warnings))
                 self.activity.changed_targets.add(target.name)
-                on_saved(self.describe_saved(made, target))
+                if not is_doubted:
+                    on_saved(self.describe_saved(made, target))
 
         async with self.activity.share(target.name):
             started_s = self.environment.clock.unix_s()
@@ -108,8 +117,15 @@ class BackupOperations:
                 await self.repositories.run(node, job, on_progress, collect)
                 if any(member.name_on_node not in saved for member in group):
                     raise PeerMisbehaved(f"node {node.name} reported no backup")
+                for member in group:
+                    made = saved[member.name_on_node]
+                    if is_doubted or repairs.is_doubted(member, target):
+                        await repairs.read_back(member, target, node, made, on_progress)
+                    if is_doubted:
+                        on_saved(self.describe_saved(made, target))
             except DrayError as error:
                 self.activity.note_failure(target.name, error)
+                await repairs.note_failure(target, error)
                 for member in group:
                     await self.results.record_backup(member, target.spec.url, error)
                 raise
@@ -118,6 +134,9 @@ class BackupOperations:
                 await self.results.record_backup(
                     member, target.spec.url, started_s, made.warning, made.snapshot.tags
                 )
+            for member in damaged:
+                backup_id = saved[member.name_on_node].snapshot.snapshot_id
+                await repairs.end_damage(member, target, backup_id)
 
     def _describe_gap(self, snapshot: Snapshot, volume: PolicyVolume) -> str:
         gap = describe_anonymous_database(snapshot, self.repositories.observe_nodes(), volume.key)
@@ -166,8 +185,12 @@ class BackupOperations:
         target: BackupTargetRecord,
         selection: BackupSelection,
         on_progress: OnProgress,
+        *,
+        only_reads: bool = False,
     ) -> tuple[Backup, str]:
         """Verify a backup; return it, and one sentence on what was checked.
+
+        With `only_reads`, it is neither stored nor given to a container.
 
         Raises:
             DrayError: It could not be restored or checked, or the check failed.
@@ -176,10 +199,14 @@ class BackupOperations:
         async with self.activity.share(target.name):
             started_s = self.environment.clock.unix_s()
             try:
-                result = await self._run_verification(volume, target, selection, on_progress)
+                result = await self._run_verification(
+                    volume, target, selection, on_progress, only_reads=only_reads
+                )
             except DrayError as error:
                 if is_newest:
-                    await self.results.record_verification(volume, target.spec.url, error)
+                    await self.results.record_verification(
+                        volume, target.spec.url, error, only_reads=only_reads
+                    )
                 raise
             if is_newest:
                 await self.results.record_verification(
@@ -193,17 +220,19 @@ class BackupOperations:
         target: BackupTargetRecord,
         selection: BackupSelection,
         on_progress: OnProgress,
+        *,
+        only_reads: bool,
     ) -> tuple[Backup, str]:
         snapshot = self.environment.mirror.snapshot
         node = self._find_data_node(snapshot, volume)
-        if gap := self._describe_gap(snapshot, volume):
+        if not only_reads and (gap := self._describe_gap(snapshot, volume)):
             raise FailedPrecondition(
                 f"a verification would prove nothing: {gap}", hint=ANONYMOUS_DATABASE_FIX
             )
         snapshots = await self.list_project_snapshots(target, volume.key.project, [node])
         chosen = catalog.select_backup(snapshots, volume, selection, snapshot.cluster)
         backup = catalog.describe_snapshot(chosen, target.name, snapshot.cluster)
-        user = find_trial_task(snapshot, volume)
+        user = None if only_reads else find_trial_task(snapshot, volume)
         sources = [VerifiedSource(volume.name_on_node, chosen.snapshot_id)]
         sources += (
             VerifiedSource(other.name_on_node, member.snapshot_id)
@@ -221,6 +250,7 @@ class BackupOperations:
         try:
             await self.repositories.run(node, job, on_progress, reports.append)
         except DrayError as error:
+            await self.repairs.note_failure(target, error, chosen.snapshot_id)
             if user and FAILED_START_KEY in error.context and needs_other_services(snapshot, user):
                 note = f"{user.spec.name} does not start without the services that it needs"
                 return backup, f"{CHECKSUMS_VERIFIED}; {note}"
@@ -281,10 +311,9 @@ async def expire_backups(operations: BackupOperations, target: BackupTargetRecor
                 series: status
                 for series, volume in volumes.items()
                 if (status := find_status(state, volume)) is not None
-                and (
-                    volume.policy.verify not in ("", ONLY_BY_HAND) or status.verifications.failures
-                )
+                and (volume.policy.verify != ONLY_BY_HAND or status.verifications.failures)
             },
+            damaged_ids=target.damaged_backup_ids,
         )
         history = target.expiries
         is_prune_due = abs(started_s - history.succeeded_unix_s) >= PRUNE_INTERVAL_S

@@ -12,7 +12,14 @@ from dray.cluster.backup_sizes import describe_shrinkage
 from dray.cluster.backup_tags import parse_tags
 from dray.errors import DrayError
 from dray.model import EventKind, EventLevel
+from dray.restic.failures import Failure, has_failure
 from dray.scheduler.commands.event_commit import commit_with_events
+from dray.scheduler.features.volumes.core.backups.damage import (
+    DAMAGED_IDS_MAX,
+    choose_repair_delay_s,
+    has_damage,
+    mark_damaged,
+)
 from dray.scheduler.features.volumes.core.backups.history import record_failure
 from dray.scheduler.features.volumes.core.backups.status import find_status
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
@@ -74,7 +81,13 @@ class ResultStore:
         await self._update_status(volume, url, change)
 
     async def record_verification(
-        self, volume: PolicyVolume, url: str, outcome: Outcome, backup_id: str = ""
+        self,
+        volume: PolicyVolume,
+        url: str,
+        outcome: Outcome,
+        backup_id: str = "",
+        *,
+        only_reads: bool = False,
     ) -> None:
         """Store the result of verifying a volume's newest backup."""
 
@@ -82,14 +95,56 @@ class ResultStore:
             history, events = self._advance(
                 status.verifications, outcome, volume.display_name, "backup verification"
             )
+            old, now_s = status.verifications, self._environment.clock.unix_s()
             if isinstance(outcome, DrayError):
+                if has_damage(status) and not has_failure(outcome, Failure.DAMAGED):
+                    history, events = replace(history, problem=old.problem), []  # it still holds
                 since_s = status.doubted_since_unix_s or status.backups.succeeded_unix_s
-                status = replace(status, doubted_since_unix_s=since_s)
+                status = replace(status, doubted_since_unix_s=since_s, is_read_failure=only_reads)
+            elif outcome < old.failed_unix_s <= now_s:  # another run has failed meanwhile
+                return status, []
             else:
                 status = replace(status, verified_backup_id=backup_id, doubted_since_unix_s=0.0)
             return replace(status, verifications=history), events
 
         await self._update_status(volume, url, change)
+
+    async def record_damage(self, target: BackupTargetRecord, problem: str, backup_id: str) -> None:
+        """Store that a target needs a repair, and which backup cannot be restored, if known."""
+
+        def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
+            event = EventDraft(EventKind.CLUSTER, EventLevel.WARNING, "", problem, "target damaged")
+            return mark_damaged(old, problem, backup_id), [] if old.damage else [event]
+
+        await self._update_target(target, change)
+
+    async def record_repair(
+        self, target: BackupTargetRecord, outcome: Outcome, damaged_ids: Sequence[str] = ()
+    ) -> None:
+        """Store the result of a repair, with the backups that lack data after a successful one."""
+
+        def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
+            history, events = self._advance(old.repairs, outcome, "", "repair")
+            new = replace(old, repairs=history)
+            if isinstance(outcome, DrayError):
+                return replace(new, repair_delay_s=choose_repair_delay_s(old, outcome)), events
+            ids = tuple(damaged_ids)[-DAMAGED_IDS_MAX:]
+            text = f"it is repaired; backups that lack data: {len(ids)}"
+            event = EventDraft(EventKind.CLUSTER, EventLevel.INFO, "", text, "target repaired")
+            return replace(new, damage="", repair_delay_s=0.0, damaged_backup_ids=ids), [event]
+
+        await self._update_target(target, change)
+
+    async def record_damaged_backups(
+        self, target: BackupTargetRecord, damaged_ids: Sequence[str]
+    ) -> None:
+        """Store which backups of a repaired target still lack data."""
+
+        def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
+            ids = tuple(damaged_ids)[-DAMAGED_IDS_MAX:]
+            return old if old.damage else replace(old, damaged_backup_ids=ids), []
+
+        await self._update_target(target, change)
 
     async def record_cluster_backup(self, target: BackupTargetRecord, outcome: Outcome) -> None:
         """Store the result of a backup of the cluster's state."""

@@ -8,11 +8,10 @@ from dray.cluster.backup_jobs import BackupReport, BackupSource, VolumeBackupJob
 from dray.cluster.backup_tags import SnapshotKind
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import EventKind, EventLevel
-from dray.restic.failures import DAMAGE_TEXT, Failure, has_failure
+from dray.restic.failures import Failure, has_failure
 from dray.scheduler.features.volumes.attempt import Attempt
 from dray.scheduler.features.volumes.backups.operations import BackupOperations
 from dray.scheduler.features.volumes.core.backups.catalog import tag_volume_backup
-from dray.scheduler.features.volumes.core.backups.status import find_status
 from dray.scheduler.features.volumes.core.backups.targets import find_target
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, find_policy_volume
 from dray.scheduler.features.volumes.core.facts import key_of
@@ -23,9 +22,8 @@ from dray.scheduler.features.volumes.core.restore_plan import (
 from dray.scheduler.features.volumes.term import PinChange
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.events import EventDraft
-from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
-from dray.views import BackupSelection, RunHistory
+from dray.views import BackupSelection, TransferProgress
 
 
 async def back_up(jobs: BackupOperations, attempt: Attempt) -> None:
@@ -61,18 +59,20 @@ async def save_replaced_data(jobs: BackupOperations, attempt: Attempt) -> None:
     source = BackupSource(volume.name_on_node, tags, volume.is_external)
     backup = VolumeBackupJob(volume.key.project, (source,), is_unused=True)
 
-    def report_saved(report: BackupReport) -> None:
-        if report.saved is not None:
-            attempt.report.saved.append(jobs.describe_saved(report.saved, target))
+    node, reports = snapshot.nodes[attempt.node_id], list[BackupReport]()
+
+    def show(progress: TransferProgress) -> None:
+        attempt.show(replace(progress, step=attempt.operation.step))
 
     try:
         async with jobs.activity.share(target.name):
-            await jobs.repositories.run(
-                snapshot.nodes[attempt.node_id],
-                replace(await jobs.repositories.prepare_job(target), back_up=backup),
-                lambda progress: attempt.show(replace(progress, step=attempt.operation.step)),
-                report_saved,
-            )
+            is_doubted = jobs.repairs.is_doubted(volume, target)
+            job = replace(await jobs.repositories.prepare_job(target), back_up=backup)
+            await jobs.repositories.run(node, job, show, reports.append)
+            for saved in (report.saved for report in reports if report.saved is not None):
+                if is_doubted or jobs.repairs.is_doubted(volume, target):
+                    await jobs.repairs.read_back(volume, target, node, saved, show)
+                attempt.report.saved.append(jobs.describe_saved(saved, target))
     except DrayError as error:
         error.message = f"nothing was restored, as the present data was not saved: {error.message}"
         error.hint = "; ".join(filter(None, (error.hint, "--discard-present-data skips that")))
@@ -93,10 +93,10 @@ async def restore(jobs: BackupOperations, attempt: Attempt) -> None:
             prepared = await jobs.repositories.prepare_job(target)
             await jobs.repositories.run(node, replace(prepared, restore=job), attempt.show)
     except DrayError as error:
-        if has_failure(error, Failure.DAMAGED):  # later backups reuse the damaged blocks
+        await jobs.repairs.note_failure(target, error, selection.backup_id)
+        if has_failure(error, Failure.DAMAGED):  # newer backups may share the damaged data
             await jobs.results.record_verification(source, target.spec.url, error)
         raise
-    await _withdraw_damage(jobs, snapshot, source, target, selection)
     text = f"restored on {node.name} from backup {selection.backup_id[:8]}"
     level, name = EventLevel.INFO, volume.display_name
     event = EventDraft(EventKind.VOLUME, level, name, text, "volume restored", by=operation.by)
@@ -106,21 +106,6 @@ async def restore(jobs: BackupOperations, attempt: Attempt) -> None:
         return [build_restored_pin(view, volume.key, node.node_id, origin)], [event]
 
     await attempt.finish(build)
-
-
-async def _withdraw_damage(
-    jobs: BackupOperations,
-    snapshot: Snapshot,
-    source: PolicyVolume,
-    target: BackupTargetRecord,
-    restored: BackupSelection,
-) -> None:
-    """End the report of damaged backups, if one that was made since has been restored."""
-    status = find_status(snapshot, source)
-    history = status.verifications if status else RunHistory()
-    if DAMAGE_TEXT in history.problem and (restored.until_unix_s or 0.0) > history.failed_unix_s:
-        now_s = jobs.environment.clock.unix_s()
-        await jobs.results.record_verification(source, target.spec.url, now_s, restored.backup_id)
 
 
 def _resolve(attempt: Attempt) -> tuple[PolicyVolume, BackupTargetRecord, BackupSelection]:

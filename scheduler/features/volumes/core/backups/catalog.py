@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from dray.cluster.backup_instances import list_instance_ids, read_instance_id
@@ -97,7 +97,9 @@ def tag_volume_backup(
     )
 
 
-def describe_snapshot(snapshot: StoredSnapshot, target: str, cluster: ClusterRecord) -> Backup:
+def describe_snapshot(
+    snapshot: StoredSnapshot, target: str, cluster: ClusterRecord, damaged_ids: Collection[str] = ()
+) -> Backup:
     """Return a snapshot as users see it."""
     tags = parse_tags(snapshot.tags)
     return Backup(
@@ -113,6 +115,7 @@ def describe_snapshot(snapshot: StoredSnapshot, target: str, cluster: ClusterRec
         warning=snapshot.warning if isinstance(snapshot, _SelectedSnapshot) else "",
         is_manual="manual" in tags,
         project=tags.get("project", ""),
+        is_damaged=snapshot.snapshot_id in damaged_ids,
     )
 
 
@@ -127,11 +130,12 @@ def select_backup(
     volume: PolicyVolume,
     selection: BackupSelection,
     cluster: ClusterRecord,
+    damaged_ids: Collection[str] = (),
 ) -> StoredSnapshot:
     """Return the backup of a volume that a selection means, from all of its project, oldest first.
 
     By time, it skips backups whose group is incomplete, since they would not match the other
-    volumes; suspect ones, unless all are; and those that `_list_sources` leaves out.
+    volumes; suspect and damaged ones, unless all are; and those that `_list_sources` leaves out.
 
     Raises:
         DrayError: There is none, or the choice is ambiguous.
@@ -160,12 +164,14 @@ def select_backup(
     ]
     sources = _list_sources(usable, cluster, volume, f"choose a backup by its id; {hint}")
     suspects = {entry.moment for entry in entries if is_suspect(entry.tags)}
+    damaged = {entry.moment for entry in entries if entry.snapshot.snapshot_id in damaged_ids}
+    doubted = suspects | damaged
     until_s = math.inf if selection.until_unix_s is None else selection.until_unix_s
 
     def find_newest(candidates: Iterable[Entry]) -> StoredSnapshot | None:
         return select_snapshot((entry.snapshot for entry in candidates), until_s)
 
-    good = [[entry for entry in source if entry.moment not in suspects] for source in sources]
+    good = [[entry for entry in source if entry.moment not in doubted] for source in sources]
     if (chosen := next(filter(None, map(find_newest, (*good, *sources))), None)) is None:
         when = " at or before that time" if usable else ""
         raise NotFound(f"{volume.display_name} has no backup{when}", hint=hint)
@@ -173,6 +179,9 @@ def select_backup(
     skipped = {
         "looks as if data was lost": find_newest(
             entry for source in sources for entry in source if entry.moment in suspects
+        ),
+        "is damaged": find_newest(
+            entry for source in sources for entry in source if entry.moment in damaged
         ),
         "was made by another instance of this cluster, such as a rehearsal": find_newest(
             entry

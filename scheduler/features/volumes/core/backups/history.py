@@ -78,6 +78,7 @@ class RunSlot:
         node_id: The node of its volume; None: it saves the cluster's state.
         age_s: How long it has run.
         sets: The sets of which it may pause a member.
+        is_background: It holds no volume, and no backup waits for it.
     """
 
     project: str
@@ -85,6 +86,7 @@ class RunSlot:
     node_id: NodeId | None
     age_s: float = 0.0
     sets: frozenset[MemberSet] = frozenset()
+    is_background: bool = False
 
 
 def is_slow(run: RunSlot) -> bool:
@@ -94,6 +96,12 @@ def is_slow(run: RunSlot) -> bool:
 
 def may_start(run: RunSlot, running: Collection[RunSlot]) -> bool:
     """Return whether a run's node and target have capacity, and no run pauses its sets."""
+    if run.is_background and any(
+        other.is_background and (other.target == run.target or other.node_id == run.node_id)
+        for other in running
+    ):
+        return False
+    running = [other for other in running if not other.is_background]
     counted = [other for other in running if other.project == run.project or not is_slow(other)]
     return (
         sum(other.node_id == run.node_id for other in counted) < RUNS_PER_NODE_MAX

@@ -1,0 +1,82 @@
+"""Decides what follows from damage in a backup target, and when backups are checked for it."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import replace
+from typing import Final
+
+from dray.cluster.backup_jobs import StoredSnapshot
+from dray.cluster.backup_tags import SnapshotKind, parse_tags
+from dray.errors import DrayError
+from dray.restic.failures import DAMAGE_TEXT
+from dray.scheduler.features.volumes.core.backups.history import PROBLEM_CHARS_MAX
+from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
+
+DAMAGED_IDS_MAX: Final = 1_000  # the newest
+# Each attempt downloads the whole repository, so the delay grows fourfold.
+REPAIR_DELAY_MIN_S: Final = 900.0
+REPAIR_DELAY_MAX_S: Final = 7 * 86_400.0
+_MINUTES_PER_WEEK: Final = 7 * 24 * 60
+
+
+def derive_weekly_schedule(cluster_id: str, volume: PolicyVolume) -> str:
+    """Return the default schedule of a volume's verifications; each volume has its own minute."""
+    digest = hashlib.sha256(f"{cluster_id}/{volume.display_name}".encode()).digest()
+    hours, minute = divmod(int.from_bytes(digest) % _MINUTES_PER_WEEK, 60)
+    return f"{minute} {hours % 24} * * {hours // 24}"
+
+
+def has_damage(status: BackupStatus | None) -> bool:
+    """Return whether a volume's backup was found damaged, and no whole one is known since."""
+    return status is not None and DAMAGE_TEXT in status.verifications.problem
+
+
+def needs_trial(volume: PolicyVolume, status: BackupStatus) -> bool:
+    """Return whether a scheduled verification restores the backup and starts a database on it.
+
+    By default it only reads the backup, which needs neither space nor a database's memory. That
+    would prove nothing about a backup that has failed the full check.
+    """
+    has_failed_trial = status.verifications.failures > 0 and not status.is_read_failure
+    return bool(volume.policy.verify) or (has_failed_trial and not has_damage(status))
+
+
+def mark_damaged(target: BackupTargetRecord, problem: str, backup_id: str) -> BackupTargetRecord:
+    """Return a target after damage was found in it; `backup_id` is empty if it is not known."""
+    ids = dict.fromkeys(filter(None, (*target.damaged_backup_ids, backup_id)))
+    return replace(
+        target,
+        damage=target.damage or problem[:PROBLEM_CHARS_MAX],
+        damaged_backup_ids=tuple(ids)[-DAMAGED_IDS_MAX:],
+    )
+
+
+def is_repair_due(target: BackupTargetRecord, now_unix_s: float) -> bool:
+    """Return whether a target is damaged, and the delay after a failed repair has passed."""
+    waited_s = abs(now_unix_s - target.repairs.failed_unix_s)
+    return bool(target.damage) and waited_s >= target.repair_delay_s
+
+
+def choose_repair_delay_s(target: BackupTargetRecord, error: DrayError) -> float:
+    """Return how long a repair waits after it has failed again."""
+    delay_s = max(4 * target.repair_delay_s, REPAIR_DELAY_MIN_S)
+    return min(delay_s, REPAIR_DELAY_MAX_S) if error.retryable else REPAIR_DELAY_MAX_S
+
+
+def list_affected_volumes(
+    snapshot: Snapshot, target: str, backups: Iterable[StoredSnapshot], damaged_ids: Collection[str]
+) -> Iterator[tuple[PolicyVolume, str]]:
+    """Yield each volume whose newest backup is damaged, with its id. `backups` are oldest first."""
+    newest = {
+        (tags.get("project"), tags.get("volume")): backup.snapshot_id
+        for backup in backups
+        if (tags := parse_tags(backup.tags)).get("kind") == SnapshotKind.VOLUME
+    }
+    for volume in list_policy_volumes(snapshot):
+        backup_id = newest.get((volume.key.project, volume.label), "")
+        if volume.policy.target == target and backup_id in damaged_ids:
+            yield volume, backup_id
