@@ -15,7 +15,6 @@ from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.releases import RELEASES_MAX
 from dray.scheduler.store.interface import Put
 from dray.views import RolloutState
-from tests.contract.client.commands import run_command
 from tests.contract.client.image_world import in_world, open_world
 from tests.support.builders import a_key
 
@@ -270,23 +269,3 @@ async def test_scaling_after_a_build_on_a_node_runs_one_build(world, is_reverted
     assert world.list_words() == ["good" if is_reverted else "bad"]
     assert world.find_record().spec_entry.template == before.spec_entry.template
     assert world.keeps_tasks(before.revision)
-
-
-@BOTH_FORMS
-@in_world
-async def test_a_revert_prints_all_that_differs_in_a_value(world, form):
-    """Only what both values share is shortened."""
-    long, shared = " ".join(f"word{number}" for number in range(400)), "same " * 40
-    versions = [
-        {"RESTORED": f"a {long}", "EDITED": f"{shared}b {long} c {shared}", "SPACED": "x y"},
-        {"REMOVED": f"d {long}", "EDITED": f"{shared}e {long} f {shared}", "SPACED": "x  y"},
-    ]
-    world.publish(TAG, "web")
-    for environment in versions:
-        await world.write(web={"image": TAG, "environment": environment})
-        await world.up()
-    status, out, err = await run_command(world.made, "revert", "-d", *form)
-    assert status == 0, err
-    for text in (f"a {long}", f"b {long} c", f"d {long}", f"e {long} f", '"x  y" → "x y"'):
-        assert text in out
-    assert shared not in out

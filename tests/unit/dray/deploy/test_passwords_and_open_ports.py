@@ -78,6 +78,21 @@ def test_diffs_hide_the_values_of_a_section_that_is_added_or_removed(keys: str) 
         assert "hunter" not in str(list(map(format_difference, changes)))
 
 
+def test_show_values_prints_all_that_differs_in_a_value():
+    """Only what both values share is shortened."""
+    long, shared = " ".join(f"word{number}" for number in range(400)), "same " * 40
+    versions = [
+        {"REMOVED": f"d {long}", "EDITED": f"{shared}e {long} f {shared}", "SPACED": "x  y"},
+        {"ADDED": f"a {long}", "EDITED": f"{shared}b {long} c {shared}", "SPACED": "x y"},
+    ]
+    old, new = (load_service(f"image: web, environment: {values}") for values in versions)
+    _, changes = service_changes(old, new)["web"]
+    out = "\n".join(format_difference(change, show_values=True) for change in changes)
+    for text in (f"a {long}", f"b {long} c", f"d {long}", f"e {long} f", '"x  y" → "x y"'):
+        assert text in out
+    assert shared not in out
+
+
 def test_build_output_hides_secret_arguments(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whether the file or the environment has the value."""
     monkeypatch.setattr(docker_client, "has_docker_command", lambda: True)
