@@ -12,7 +12,8 @@ from dray.compose.canonical.yaml_output import dump_config_yaml
 from dray.compose.changes.diff import diff_projects
 from dray.compose.export import export_project
 from dray.compose.schema.json_schema import compose_schema
-from dray.model import BackupPolicy, EnvVar, Hook
+from dray.model import BackupPolicy, EnvVar, Hook, Retention
+from dray.model.retention import DEFAULT_RETENTION
 from tests.support.compose_cases.files import FOLDER, MemoryFiles
 from tests.support.json_schema import violations
 from tests.unit.dray.compose.loading import load_project, load_text
@@ -127,6 +128,32 @@ def test_a_later_file_overrides_keys_and_replaces_hooks(override, expected):
     assert [(policy.keep, policy.before.command) for policy in backups] == expected
 
 
+@pytest.mark.parametrize(
+    ("keep", "retention", "old_count", "shown"),
+    [
+        ("7", Retention(7), 7, "the last 7"),
+        ("14", Retention(14), 14, "the last 14"),
+        (
+            "{hourly: 24, monthly: '12'}",
+            Retention(hourly=24, monthly=12),
+            1_000,
+            "24 hourly, 12 monthly",
+        ),
+        ("{last: 2, within: 48h}", Retention(2, 172_800), 1_000, "the last 2, all within 48h"),
+    ],
+)
+def test_keep_is_a_number_or_tiers_and_changes_no_service(keep, retention, old_count, shown):
+    """The previous release reads only the count, which must not make it delete the tiers."""
+    default, changed = load_project(build_file()), load_project(build_file(f"keep: {keep}"))
+    assert (default.backups[0].retention, default.backups[0].keep) == (DEFAULT_RETENTION, 14)
+    assert (changed.backups[0].retention, changed.backups[0].keep) == (retention, old_count)
+    diff = diff_projects(default, changed)
+    assert not diff.services
+    assert [(change.path, change.before, change.after) for change in diff.changes] == [
+        ("volumes.data.x-dray.backup.keep", "a year", shown)
+    ]
+
+
 MOUNTER = "web: {image: web, volumes: ['data:/data%s'], deploy: {mode: %s}}"
 REFUSED = {
     "did you mean keep?": build_file("kepe: 3"),
@@ -134,6 +161,10 @@ REFUSED = {
     "needs to": build_file().replace("to: offsite,", "keep: 1"),
     "not the name of a backup target": build_file().replace("offsite", "Off/site"),
     "outside 1 to 1000": build_file("keep: 0"),
+    "did you mean daily?": build_file("keep: {dayly: 3}"),
+    "outside 0 to 1000": build_file("keep: {daily: -1}"),
+    "would keep no backup": build_file("keep: {daily: 0}"),
+    "at most 744h for within": build_file("keep: {within: 745h}"),
     "from 100ms to 5m": build_file("pause: 6m"),
     "from 1s to 24h": build_file("hook_timeout: 0s"),
     "cron has five": build_file("verify: weekly"),
