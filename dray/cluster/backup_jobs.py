@@ -121,6 +121,32 @@ class FileBackupJob:
 
 
 @dataclass(frozen=True, slots=True)
+class ImageSaveJob:
+    """Stores one of the node's images.
+
+    Attributes:
+        name: The image's name on the node.
+        tags: The tags of the snapshot.
+    """
+
+    name: str
+    tags: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ImageLoadJob:
+    """Loads a stored image, unless the node has it.
+
+    Attributes:
+        name: The name that the image gets on the node.
+        snapshot_id: The snapshot.
+    """
+
+    name: str
+    snapshot_id: str
+
+
+@dataclass(frozen=True, slots=True)
 class VolumeRestoreJob:
     """Replaces a volume or directory by a snapshot, or creates it.
 
@@ -204,6 +230,8 @@ class BackupJob:
         announces_connections: The node keeps restic's connections for
             `OpenRelay.tunnel_connection`, and `TunnelData` only announces them.
         repair: Repair the repository.
+        save_image: Store an image.
+        load_image: Load an image.
     """
 
     url: str
@@ -219,6 +247,8 @@ class BackupJob:
     node_name: str = ""
     announces_connections: bool = False
     repair: RepairJob | None = None
+    save_image: ImageSaveJob | None = None
+    load_image: ImageLoadJob | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,7 @@ class SnapshotKind(enum.StrEnum):
     VOLUME = "volume"
     BEFORE_RESTORE = "before-restore"
     CLUSTER = "cluster"
+    IMAGE = "image"
 
 
 def format_tags(**values: object) -> tuple[str, ...]:

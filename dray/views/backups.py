@@ -64,7 +64,7 @@ class BackupTarget:
         spec: The target's location. None: the caller may not see that.
         volume_count: Volumes that are backed up to it.
         cluster_backups: The backups of the cluster's state.
-        problem: Why old backups could not be removed; empty: they could.
+        problem: Why images could not be saved or old backups removed; empty: they could.
     """
 
     name: str

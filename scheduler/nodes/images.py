@@ -104,15 +104,15 @@ class ImagePuller:
         self._read_credentials = read_credentials
 
     async def fetch(self, node_id: NodeId, record: ServiceRecord) -> None:
-        """Bring an image to a node, from its registry or else from another node.
+        """Bring an image to a node, from its registry, another node or a backup target.
 
         Raises:
-            DrayError: Neither can provide it.
+            DrayError: None can provide it.
         """
         with self._track(node_id, record) as arrival:
             failure = await self._try_pull(arrival, record)
             if failure is not None and not await self._try_copy(arrival, record):
-                raise failure
+                await self._load_or_raise(node_id, record, failure)
 
     async def fetch_spare(self, node_id: NodeId, record: ServiceRecord) -> str:
         """Bring a node the image that runs elsewhere; return its id on the source, if copied.
@@ -128,8 +128,14 @@ class ImagePuller:
                 return ""
             image_id = await self._try_copy(arrival, record)
             if not image_id and (failure := failure or await self._try_pull(arrival, record)):
-                raise failure
+                await self._load_or_raise(node_id, record, failure)
             return image_id
+
+    async def _load_or_raise(
+        self, node_id: NodeId, record: ServiceRecord, failure: DrayError
+    ) -> None:
+        if not await self._environment.transfers.images.load_from_backup(node_id, record):
+            raise failure
 
     def _track(self, node_id: NodeId, record: ServiceRecord) -> AbstractContextManager[Arrival]:
         reference = record.spec.pinned_image.reference

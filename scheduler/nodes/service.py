@@ -30,6 +30,7 @@ from dray.errors import (
     AmbiguousWrite,
     DrayError,
     InvalidRequest,
+    NotFound,
     NotLeader,
     PermissionDenied,
     Unavailable,
@@ -54,7 +55,7 @@ from dray.scheduler.nodes.core.admission import (
     find_or_register,
 )
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
-from dray.scheduler.nodes.core.image_sources import image_sources
+from dray.scheduler.nodes.core.image_sources import find_task_record, image_sources
 from dray.scheduler.nodes.core.mesh import MeshDirectory, find_public_address
 from dray.scheduler.nodes.core.project_networks import list_project_networks
 from dray.scheduler.nodes.gossip_key_retirement import retire_gossip_keys
@@ -728,7 +729,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         return node_pb2.GetContentResponse(content=record.content, salt=record.salt)
 
     async def CopyImage(self, request: Any, context: Any) -> None:  # type: ignore[override]
-        """Send a node the image of one of its tasks, from another node."""
+        """Send a node the image of one of its tasks, from another node or a backup target."""
         try:
             node_id, task_id = NodeId(id_text(request.node_id)), TaskId(id_text(request.task_id))
             self._check_member(context, node_id)
@@ -750,7 +751,13 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             sources = [(peer, replace(lookup, held_chains=chains)) for peer, lookup in sources]
             async with guard_stream(partial(self._recheck_member, context, node_id)):
                 target = (node_id, OpenRelay(task_image=TaskImageTarget(task_id)))
-                await copy_service_image(self._copier, target, sources, is_partial=bool(chains))
+                try:
+                    await copy_service_image(self._copier, target, sources, is_partial=bool(chains))
+                except NotFound:
+                    record = find_task_record(self._get_snapshot(), node_id, task_id)
+                    traffic = self.transfers.images
+                    if record is None or not await traffic.load_from_backup(node_id, record):
+                        raise
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), error.message)
 

@@ -6,10 +6,12 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Protocol
 from weakref import WeakValueDictionary
 
 from dray.clock import Clock
+from dray.images import is_sent
+from dray.model import ServiceRecord
 from dray.names import NodeId
 from dray.units import format_size
 from dray.utils.polling import poll
@@ -59,20 +61,42 @@ class _Export:
     is_slow: Callable[[], bool]
 
 
+class SavedImages(Protocol):
+    """The images on the backup targets. Both methods raise `DrayError` if one cannot be read."""
+
+    async def load(self, node_id: NodeId, record: ServiceRecord) -> bool:
+        """Load a revision's image on a node; return False if no target has it."""
+
+    async def list_names(self) -> set[str]:
+        """Return the names that the images have on nodes."""
+
+
 class ImageTraffic:
     """The running pulls and copies.
 
     Attributes:
         export_ended: Set and replaced when a node may be free to send another image.
+        backups: The last source of an image that no registry has; None: there is none.
     """
 
     def __init__(self) -> None:
         """Start without any."""
         self.export_ended = asyncio.Event()
+        self.backups: SavedImages | None = None
         self._exports: list[_Export] = []
         self._arrivals: list[Arrival] = []
         self._target_locks = WeakValueDictionary[NodeId, asyncio.Lock]()
         self._pausing_until_s: dict[NodeId, float] = {}
+
+    async def load_from_backup(self, node_id: NodeId, record: ServiceRecord) -> bool:
+        """Load an image that no node has; return whether a backup target had it.
+
+        Raises:
+            DrayError: A target may have it, but it was not loaded.
+        """
+        if self.backups is None or not is_sent(record.spec.pinned_image.reference):
+            return False
+        return await self.backups.load(node_id, record)
 
     def is_copying(self, node_ids: Collection[NodeId]) -> bool:
         """Return whether one of these nodes sends or receives an image.

@@ -216,7 +216,7 @@ class BackupTarget(_message.Message):
     volume_count: _builtins.int
     """Volumes that are backed up to it."""
     problem: _builtins.str
-    """Why old backups could not be removed; empty: they could."""
+    """Why images could not be saved or old backups removed; empty: they could."""
     @_builtins.property
     def spec(self) -> Global___BackupTargetSpec:
         """The target's location. Absent: the caller may not see that."""
@@ -727,6 +727,64 @@ class FileBackupJob(_message.Message):
 Global___FileBackupJob: _TypeAlias = FileBackupJob  # noqa: Y015
 
 @_typing.final
+class ImageSaveJob(_message.Message):
+    """Stores one of the node's images.
+    python: required=name
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    TAGS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The image's name on the node."""
+    @_builtins.property
+    def tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The tags of the snapshot."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        tags: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "tags", b"tags"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImageSaveJob: _TypeAlias = ImageSaveJob  # noqa: Y015
+
+@_typing.final
+class ImageLoadJob(_message.Message):
+    """Loads a stored image, unless the node has it.
+    python: required=name,snapshot_id
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The name that the image gets on the node."""
+    snapshot_id: _builtins.str
+    """The snapshot."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        snapshot_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "snapshot_id", b"snapshot_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImageLoadJob: _TypeAlias = ImageLoadJob  # noqa: Y015
+
+@_typing.final
 class VolumeRestoreJob(_message.Message):
     """Replaces a volume or directory by a snapshot, or creates it.
     python: required=volume,snapshot_id
@@ -885,6 +943,8 @@ class BackupJob(_message.Message):
     NODE_NAME_FIELD_NUMBER: _builtins.int
     ANNOUNCES_CONNECTIONS_FIELD_NUMBER: _builtins.int
     REPAIR_FIELD_NUMBER: _builtins.int
+    SAVE_IMAGE_FIELD_NUMBER: _builtins.int
+    LOAD_IMAGE_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     """The repository."""
     is_tunneled: _builtins.bool
@@ -931,6 +991,14 @@ class BackupJob(_message.Message):
     def repair(self) -> Global___RepairJob:
         """Repair the repository."""
 
+    @_builtins.property
+    def save_image(self) -> Global___ImageSaveJob:
+        """Store an image."""
+
+    @_builtins.property
+    def load_image(self) -> Global___ImageLoadJob:
+        """Load an image."""
+
     def __init__(
         self,
         *,
@@ -947,10 +1015,12 @@ class BackupJob(_message.Message):
         node_name: _builtins.str = ...,
         announces_connections: _builtins.bool = ...,
         repair: Global___RepairJob | None = ...,
+        save_image: Global___ImageSaveJob | None = ...,
+        load_image: Global___ImageLoadJob | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "query", b"query", "repair", b"repair", "restore", b"restore", "setup", b"setup", "store", b"store", "verify", b"verify"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "load_image", b"load_image", "query", b"query", "repair", b"repair", "restore", b"restore", "save_image", b"save_image", "setup", b"setup", "store", b"store", "verify", b"verify"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["announces_connections", b"announces_connections", "back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "is_tunneled", b"is_tunneled", "node_name", b"node_name", "query", b"query", "repair", b"repair", "restore", b"restore", "setup", b"setup", "store", b"store", "url", b"url", "verify", b"verify"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["announces_connections", b"announces_connections", "back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "is_tunneled", b"is_tunneled", "load_image", b"load_image", "node_name", b"node_name", "query", b"query", "repair", b"repair", "restore", b"restore", "save_image", b"save_image", "setup", b"setup", "store", b"store", "url", b"url", "verify", b"verify"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

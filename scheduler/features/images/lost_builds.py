@@ -1,4 +1,4 @@
-"""Finds the revisions whose built image no node has any more, and refuses a revert to them."""
+"""Finds the revisions whose built image no node or backup has, and refuses a revert to them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ UNKNOWN_BUILD_WARNING: Final = (
 async def find_lost_builds(
     environment: SchedulerEnvironment, records: Sequence[ServiceRecord]
 ) -> list[ServiceRecord] | None:
-    """Return the revisions whose build every node lacks that is not down; None: that is unknown."""
+    """Return the revisions whose build is on no node that is up and no target; None: unknown."""
     state, nodes = environment.leadership.leader_state(), environment.mirror.snapshot.nodes
     built = [record for record in records if is_sent(record.spec.pinned_image.reference)]
     lost = {ImageLookup(record.local_image_names[0]) for record in built}
@@ -54,12 +54,16 @@ async def find_lost_builds(
                 lost.difference_update(await puller.find_images(node_id, list(lost)))
                 unasked.remove(node_id)
 
-    queue = iter(sorted(unasked))
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(SEARCH_TIMEOUT_S), asyncio.TaskGroup() as group:
-            for _ in range(CONCURRENT_QUERIES_MAX):
-                group.create_task(ask(queue))
-    if unasked and lost:
+    queue, is_certain = iter(sorted(unasked)), False
+    with contextlib.suppress(TimeoutError, DrayError):  # the result is unknown
+        async with asyncio.timeout(SEARCH_TIMEOUT_S):
+            async with asyncio.TaskGroup() as group:
+                for _ in range(CONCURRENT_QUERIES_MAX):
+                    group.create_task(ask(queue))
+            if lost and (backups := environment.transfers.images.backups) is not None:
+                lost.difference_update(map(ImageLookup, await backups.list_names()))
+            is_certain = not unasked
+    if lost and not is_certain:
         return None
     return [record for record in built if ImageLookup(record.local_image_names[0]) in lost]
 

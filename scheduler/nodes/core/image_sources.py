@@ -52,16 +52,21 @@ def image_sources(
     Raises:
         PermissionDenied: The node has no such task.
     """
-    assignment = snapshot.assignments.get(node_id)
-    tasks = assignment.tasks if assignment is not None else ()
-    task = next((task for task in tasks if task.task_id == task_id), None)
-    record = None if task is None else find_effective_record(snapshot, task)
-    if task is None or record is None or node_id not in connected:
+    record = find_task_record(snapshot, node_id, task_id)
+    if record is None or node_id not in connected:
         node = snapshot.nodes.get(node_id)
         raise PermissionDenied(f"node {node.name if node else node_id} has no task {task_id}")
     reachable = {peer: on for peer, on in connected.items() if peer not in engines_away}
     reachable[node_id] = connected[node_id]
     return list_image_sources(snapshot, attempts, reachable, node_id, record)
+
+
+def find_task_record(snapshot: Snapshot, node_id: NodeId, task_id: TaskId) -> ServiceRecord | None:
+    """Return the revision of one of a node's tasks; None: it has no such task."""
+    assignment = snapshot.assignments.get(node_id)
+    tasks = assignment.tasks if assignment is not None else ()
+    task = next((task for task in tasks if task.task_id == task_id), None)
+    return None if task is None else find_effective_record(snapshot, task)
 
 
 def list_image_sources(

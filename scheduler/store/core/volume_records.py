@@ -191,6 +191,8 @@ class BackupTargetRecord:
         repairs: The repairs of such damage.
         repair_delay_s: How long after a failed repair the next one starts.
         damaged_backup_ids: The backups that cannot be restored.
+        image_backups: The saving of images; its time of success is that of `cluster_backups` once
+            the newest backup has its images.
     """
 
     name: str
@@ -204,6 +206,7 @@ class BackupTargetRecord:
     repairs: RunHistory = RunHistory()
     repair_delay_s: float = 0.0
     damaged_backup_ids: tuple[str, ...] = ()
+    image_backups: RunHistory = RunHistory()
 
 
 @dataclass(frozen=True, slots=True)

@@ -2757,6 +2757,7 @@ class BackupTargetRecord(_message.Message):
     REPAIRS_FIELD_NUMBER: _builtins.int
     REPAIR_DELAY_S_FIELD_NUMBER: _builtins.int
     DAMAGED_BACKUP_IDS_FIELD_NUMBER: _builtins.int
+    IMAGE_BACKUPS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Its name."""
     credentials: _builtins.bytes
@@ -2789,6 +2790,12 @@ class BackupTargetRecord(_message.Message):
     def damaged_backup_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The backups that cannot be restored."""
 
+    @_builtins.property
+    def image_backups(self) -> _backup_pb2.RunHistory:
+        """The saving of images; its time of success is that of `cluster_backups` once the newest backup
+        has its images.
+        """
+
     def __init__(
         self,
         *,
@@ -2803,10 +2810,11 @@ class BackupTargetRecord(_message.Message):
         repairs: _backup_pb2.RunHistory | None = ...,
         repair_delay_s: _builtins.float = ...,
         damaged_backup_ids: _abc.Iterable[_builtins.str] | None = ...,
+        image_backups: _backup_pb2.RunHistory | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "expiries", b"expiries", "repairs", b"repairs", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "expiries", b"expiries", "image_backups", b"image_backups", "repairs", b"repairs", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "created_unix_s", b"created_unix_s", "credentials", b"credentials", "damage", b"damage", "damaged_backup_ids", b"damaged_backup_ids", "expiries", b"expiries", "name", b"name", "repair_delay_s", b"repair_delay_s", "repairs", b"repairs", "sealed_by", b"sealed_by", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "created_unix_s", b"created_unix_s", "credentials", b"credentials", "damage", b"damage", "damaged_backup_ids", b"damaged_backup_ids", "expiries", b"expiries", "image_backups", b"image_backups", "name", b"name", "repair_delay_s", b"repair_delay_s", "repairs", b"repairs", "sealed_by", b"sealed_by", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,7 +1,8 @@
-"""A cluster and its data come back on a new host from a backup target and its passphrase."""
+"""A cluster, its data and its images come back on a new host from a backup target."""
 
 from __future__ import annotations
 
+import io
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +16,7 @@ COMPOSE: Final = """
 name: shop
 services:
   db:
-    image: dray-test/busybox:1
+    image: built:1
     command: [sleep, 1d]
     stop_grace_period: 0s
     volumes: ["data:/data"]
@@ -42,7 +43,10 @@ def test_a_cluster_is_restored_from_its_target_after_losing_all_nodes(
         made.dray(old, "backup-target", "add", "offsite", *target, "--cluster-schedule", "@yearly")
         old.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
         old.exec(["tee", "/run/password"], stdin_text="secret\n")
-        made.dray(old, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
+        for word in ("first", "second"):
+            text = f"FROM dray-test/busybox:1\nENV BUILD={word}\n"
+            old.docker.images.build(fileobj=io.BytesIO(text.encode()), tag="built:1", rm=True)
+            made.dray(old, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
         made.dray(old, "exec", "shop/db", "sh", "-c", "echo kept >/data/word")
         made.dray(old, "volume", "backup", "shop/data")
         made.dray(old, "backup-target", "save-state", "offsite")
@@ -60,6 +64,10 @@ def test_a_cluster_is_restored_from_its_target_after_losing_all_nodes(
             "the service has its data",
             deadline_s=60.0,
         )
+        build = ("exec", "shop/db", "sh", "-c", "echo $BUILD")
+        assert made.dray(new, *build) == "second\n"
+        made.dray(new, "revert", "shop/db", "--yes", "--timeout", "60s")
+        assert made.dray(new, *build) == "first\n"
 
         made.dray(new, "exec", "shop/db", "sh", "-c", "echo later >/data/word")
         made.dray(new, "stop", "shop/db", "--timeout", "60s")

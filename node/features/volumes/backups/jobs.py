@@ -16,6 +16,8 @@ from dray.cluster.backup_jobs import (
     BackupReport,
     ExpiryJob,
     FileBackupJob,
+    ImageLoadJob,
+    ImageSaveJob,
     RepairJob,
     RepositorySetup,
     SavedSnapshot,
@@ -31,6 +33,7 @@ from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.machine.disk_space import free_bytes_min
 from dray.names import TaskId
 from dray.node.agent.agent import Agent
+from dray.node.features.images.feature import export_image
 from dray.node.features.volumes.backups.context import JobContext, ScratchDirectories
 from dray.node.features.volumes.backups.health_check import (
     check_restored_data,
@@ -47,10 +50,12 @@ from dray.restic.access import RepositoryAccess
 from dray.restic.location import parse_location
 from dray.restic.repository import Repository
 from dray.utils.timeouts import cancel_and_wait
-from dray.views import TransferProgress
+from dray.views import ImageLookup, TransferProgress
 
 PROGRESS_INTERVAL_S: Final = 1.0
 SNAPSHOTS_PER_REPORT_MAX: Final = 1_000
+REPORT_TAG_BYTES_MAX: Final = 2**20  # a backup of the cluster names all its images
+IMAGE_FILE_NAME: Final = "image.tar"  # in a snapshot; `docker load` reads it
 _CLEANUP_RETRY_INTERVAL_S: Final = 10.0
 
 _SPACE_POLL_INTERVAL_S: Final = 0.2
@@ -140,6 +145,10 @@ async def _dispatch(context: JobContext, job: BackupJob, archive: AsyncIterator[
             await back_up_volumes(context, backup)
         case BackupJob(store=FileBackupJob() as file):
             await _store_file(context, file, archive)
+        case BackupJob(save_image=ImageSaveJob() as saving):
+            await _save_image(context, saving)
+        case BackupJob(load_image=ImageLoadJob() as loading):
+            await _load_image(context, loading)
         case BackupJob(restore=VolumeRestoreJob() as restore):
             await restore_volume(context, restore)
         case BackupJob(verify=VerificationJob() as verification):
@@ -160,8 +169,10 @@ async def _list_snapshots(context: JobContext, query: SnapshotQuery) -> None:
         StoredSnapshot(snapshot.snapshot_id, snapshot.unix_s, snapshot.host, snapshot.tags)
         for snapshot in await context.repository.list_snapshots(query.tags)
     ]
-    for first in range(0, len(snapshots), SNAPSHOTS_PER_REPORT_MAX):
-        part = tuple(snapshots[first : first + SNAPSHOTS_PER_REPORT_MAX])
+    largest_bytes = max((sum(map(len, snapshot.tags)) for snapshot in snapshots), default=0)
+    count = min(SNAPSHOTS_PER_REPORT_MAX, 1 + REPORT_TAG_BYTES_MAX // (largest_bytes + 1))
+    for first in range(0, len(snapshots), count):
+        part = tuple(snapshots[first : first + count])
         await context.send(BackupReport(snapshots=part))
 
 
@@ -191,6 +202,25 @@ async def _store_file(
     warning = await context.describe_shared_disk(str(context.agent.data_directory))
     saved = SavedSnapshot(job.name, snapshot, summary.added_bytes, warning=warning)
     await context.send(BackupReport(saved=saved))
+
+
+async def _save_image(context: JobContext, job: ImageSaveJob) -> None:
+    context.begin_step("uploading")
+    now_s, host = context.clock.unix_s(), context.node_name
+    async with contextlib.aclosing(export_image(context.runtime, ImageLookup(job.name))) as archive:
+        await context.repository.back_up_stream(
+            archive, IMAGE_FILE_NAME, tags=job.tags, host=host, unix_s=now_s
+        )
+
+
+async def _load_image(context: JobContext, job: ImageLoadJob) -> None:
+    """Load an image as a copy from another node is loaded, which verifies every layer."""
+    if (await context.runtime.inspect_image(ImageLookup(job.name))).image_id:
+        return
+    context.begin_step("downloading")
+    reading = context.repository.read_stream(job.snapshot_id, IMAGE_FILE_NAME)
+    async with contextlib.aclosing(reading) as archive:
+        await context.runtime.assemble_image(job.name, archive, ())
 
 
 async def restore_volume(context: JobContext, job: VolumeRestoreJob) -> None:

@@ -19,6 +19,7 @@ from dray.scheduler.features.cluster_backups.feature import BACKUP_TIMEOUT_S
 from dray.scheduler.features.volumes.backups.operations import BackupOperations
 from dray.scheduler.features.volumes.backups.repositories import OnProgress
 from dray.scheduler.features.volumes.core.backups.catalog import tag_cluster_backup
+from dray.scheduler.features.volumes.core.backups.images import tag_needed_images
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.utils.processes import run_and_get_error
 from dray.views import SavedBackup, TransferProgress
@@ -72,10 +73,12 @@ class ClusterStateBackups:
         on_progress(TransferProgress("saving the state"))
         passphrase = repositories.read_credentials(target).passphrase
         reports: list[BackupReport] = []
+        before = environment.mirror.snapshot
         async with _write_backup_file(
             environment.scratch_directory / "cluster-backup", passphrase
         ) as path:
             tags = tag_cluster_backup(environment.mirror.snapshot.cluster, is_manual=is_manual)
+            tags += await asyncio.to_thread(tag_needed_images, before, environment.mirror.snapshot)
             job = replace(job, store=FileBackupJob(FILE_NAME, tags))
             await repositories.run(node, job, on_progress, reports.append, _read_file(path))
         if not reports or reports[-1].saved is None:

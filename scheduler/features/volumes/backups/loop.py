@@ -24,6 +24,7 @@ from dray.scheduler.features.volumes.core.backups.damage import (
 )
 from dray.scheduler.features.volumes.core.backups.first import is_first_backup_due
 from dray.scheduler.features.volumes.core.backups.history import RunSlot, is_due, is_slow, may_start
+from dray.scheduler.features.volumes.core.backups.images import are_images_due
 from dray.scheduler.features.volumes.core.backups.status import (
     find_status,
     list_missing_target_events,
@@ -58,6 +59,7 @@ EXPIRY_OVERDUE_S: Final = 86_400.0  # then a target that is never free is report
 EXPIRY_RETRY_INTERVAL_S: Final = 3_600.0
 VERIFICATION_RETRIES_MAX: Final = 2  # each downloads a whole backup
 REPAIR_INTERVAL_MIN_S: Final = 300.0  # it stays due if its result cannot be stored
+IMAGES_INTERVAL_MIN_S: Final = 30.0  # their run stays due if its result cannot be stored
 _REMEMBERED_RUNS_MAX: Final = 10_000  # the latest ones; volumes come and go
 _STATUS_WRITES_MAX: Final = 50  # in one poll
 
@@ -277,12 +279,21 @@ class BackupLoop:
                 start = partial(self._cluster.back_up, target, _ignore)
                 yield _Run(name, target.name, None, history.succeeded_unix_s, start)
             yield from self._list_repairs(target)
+            yield from self._list_image_runs(target)
         for volume in list_policy_volumes(snapshot):
             if volume.pin is not None and (status := find_status(snapshot, volume)) is not None:
                 target = snapshot.backup_targets[volume.policy.target]
                 yield from self._list_volume_runs(
                     snapshot, volume, volume.pin.node_id, target, status
                 )
+
+    def _list_image_runs(self, target: BackupTargetRecord) -> Iterator[_Run]:
+        images, name = self._operations.images, ("image backup", target.name)
+        started_s, now_s = self._started_unix_s.get(name, 0.0), self._clock.unix_s()
+        is_recent = abs(now_s - started_s) < IMAGES_INTERVAL_MIN_S
+        if are_images_due(target, now_s) and not (is_recent or images.is_saving(target)):
+            start = partial(images.save, target, _ignore)
+            yield _Run(name, target.name, None, started_s, start, is_background=True)
 
     def _list_repairs(self, target: BackupTargetRecord) -> Iterator[_Run]:
         repairs, name, now_s = (

@@ -24,6 +24,7 @@ from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailab
 from dray.model import ONLY_BY_HAND, Hook, NodeRecord
 from dray.model.retention import resolve_retention
 from dray.scheduler.features.volumes.backups.repairs import Repairs
+from dray.scheduler.features.volumes.backups.images import ImageBackups
 from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
 from dray.scheduler.features.volumes.backups.results import ResultStore
 from dray.scheduler.features.volumes.core.backups import catalog
@@ -62,6 +63,7 @@ class BackupOperations:
         repositories: Runs jobs on nodes.
         results: Stores results and events.
         repairs: Handles damaged targets.
+        images: Saves and loads the images that no registry has.
     """
 
     def __init__(self, environment: SchedulerEnvironment) -> None:
@@ -71,6 +73,7 @@ class BackupOperations:
         self.repositories = Repositories(environment)
         self.results = ResultStore(environment)
         self.repairs = Repairs(environment, self.repositories, self.activity, self.results)
+        self.images = ImageBackups(environment, self.repositories, self.activity, self.results)
 
     async def back_up(
         self,
@@ -315,6 +318,7 @@ async def expire_backups(operations: BackupOperations, target: BackupTargetRecor
             },
             damaged_ids=target.damaged_backup_ids,
         )
+        expired += await operations.images.list_expired(node, job, snapshots, expired)
         history = target.expiries
         is_prune_due = abs(started_s - history.succeeded_unix_s) >= PRUNE_INTERVAL_S
         is_full = target.name in operations.activity.full_targets

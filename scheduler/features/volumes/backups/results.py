@@ -155,6 +155,15 @@ class ResultStore:
 
         await self._update_target(target, change)
 
+    async def record_image_backup(self, target: BackupTargetRecord, outcome: Outcome) -> None:
+        """Store the result of saving the images that no registry has."""
+
+        def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
+            history, events = self._advance(old.image_backups, outcome, "", "image backup")
+            return replace(old, image_backups=history), events
+
+        await self._update_target(target, change)
+
     async def record_expiry(self, target: BackupTargetRecord, outcome: Outcome) -> None:
         """Store the result of removing old backups."""
 

@@ -62,6 +62,7 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
         for topic, text, cause in (
             ("cluster backup", "the cluster's backup failed", history.problem or delay),
             ("damage", "it is damaged", _describe_damage(target)),
+            ("image backup", "images were not saved", target.image_backups.problem),
             ("expiry", "old backups were not removed", target.expiries.problem),
         ):
             if cause:

@@ -53,6 +53,7 @@ class OperationCalls:
     def __init__(self, app: Application) -> None:
         self.environment = app.environment
         self.backups = BackupOperations(app.environment)
+        app.environment.transfers.images.backups = self.backups.images
         self.cluster_backups = ClusterStateBackups(self.backups)
         self.last_leader: VolumeLeader | None = None
         self._writer = app.writer

@@ -7,7 +7,7 @@ from typing import Final
 from dray.api.v1 import cluster_pb2
 from dray.cluster.backup_jobs import BackupJob, BackupReport, RepositorySetup
 from dray.convert import from_proto, refuse_unknown_fields, to_bytes
-from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, Unavailable
 from dray.model import NodeRecord
 from dray.names import RequestId
 from dray.scheduler.access.core.permissions import Right
@@ -27,6 +27,7 @@ from dray.views import (
     ListBackupTargetsResponse,
     RemoveBackupsResponse,
     SetBackupTargetResponse,
+    TransferProgress,
 )
 
 _CREDENTIALS_BYTES_MAX: Final = 65_536
@@ -107,10 +108,16 @@ class TargetHandlers(VolumeHandlers):
 
     @Rpc("BackUpCluster", Right.ADMINISTER, Routing.LEADER)
     async def back_up_cluster(self, request: cluster_pb2.BackUpClusterRequest, emit: Emit) -> None:
-        """Save the cluster's state now."""
-        saved = await self._calls.cluster_backups.back_up(
-            targets.find_target(self._states.current().snapshot, request.target),
-            lambda progress: emit(BackUpClusterResponse(progress=progress)),
-            is_manual=True,
-        )
+        """Save the cluster's state now, and the images that no registry has."""
+        target = targets.find_target(self._states.current().snapshot, request.target)
+
+        def show(progress: TransferProgress) -> None:
+            emit(BackUpClusterResponse(progress=progress))
+
+        saved = await self._calls.cluster_backups.back_up(target, show, is_manual=True)
+        try:
+            await self._calls.backups.images.save(target, show)
+        except DrayError as error:
+            message = f"the state is saved, but not all images: {error.message}"
+            raise FailedPrecondition(message, hint=error.hint) from error
         emit(BackUpClusterResponse(saved=saved))

@@ -50,6 +50,11 @@ def is_due(
         return False
     if retries_max is not None and history.failures > retries_max:
         return False
+    return is_retry_due(history, now_unix_s)
+
+
+def is_retry_due(history: RunHistory, now_unix_s: float) -> bool:
+    """Return whether the delay after a failed run has passed."""
     delay_s = RETRY_DELAYS_S[min(history.failures, len(RETRY_DELAYS_S)) - 1]
     return abs(now_unix_s - history.failed_unix_s) >= delay_s
 

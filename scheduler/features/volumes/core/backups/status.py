@@ -81,9 +81,8 @@ def describe_targets(snapshot: Snapshot) -> Iterator[BackupTarget]:
     """Yield the backup targets by name."""
     counts = Counter(volume.policy.target for volume in list_policy_volumes(snapshot))
     for name, target in sorted(snapshot.backup_targets.items()):
-        yield BackupTarget(
-            name, target.spec, counts[name], target.cluster_backups, target.expiries.problem
-        )
+        problem = "; ".join(filter(None, (target.image_backups.problem, target.expiries.problem)))
+        yield BackupTarget(name, target.spec, counts[name], target.cluster_backups, problem)
 
 
 def list_missing_target_warnings(snapshot: Snapshot, project: ProjectSpec) -> Iterator[str]:
