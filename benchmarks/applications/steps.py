@@ -336,7 +336,11 @@ class Operator:
 
     def _protect(self) -> None:
         loss = ("--volume-loss", f"{VOLUME_LOSS_S}s")
-        self._run_for_cluster("cluster", "protect", "--copies", "2", *loss, "--yes")
+        result = self._hosts.dray("cluster", "protect", "--copies", "2", *loss, "--yes")
+        for installation in self._under_dray:
+            installation.note_output(result)
+            if "The defaults are stored" not in result.stdout:  # some data cannot have replicas
+                installation.expect_success("cluster protect", result)
         self._wait_for_cluster()
 
     def _drain(self) -> None:

@@ -142,12 +142,14 @@ class ProtectionView:
                 else item.volume_loss_max_s,
                 "paused_services": list(item.paused_services),
                 "gaps": list(item.gaps),
+                "unaccepted_gaps": list(item.unaccepted_gaps),
                 "size_bytes": self._find_size_bytes(item),
             }
             for item in self.reply.data
         ]
         defaults = [asdict(item) for item in self.reply.defaults]
-        return {"defaults": defaults, "data": data, "omitted": self.reply.omitted}
+        counts = {"omitted": self.reply.omitted, "unprotected_count": self.reply.unprotected_count}
+        return {"defaults": defaults, "data": data, **counts}
 
 
 def _describe_host_paths(changed: Sequence[DataProtection]) -> Iterator[str]:

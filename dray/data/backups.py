@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.compose.schema.xdray_keys import suggest_alternative
-from dray.data.kinds import DataKind, classify_path, classify_volume
+from dray.data.kinds import DataKind, classify_path, classify_volume, find_bound_path
 from dray.data.retention import find_retention_problem
 from dray.model import (
     GLOBAL_KINDS,
@@ -25,7 +25,7 @@ from dray.model import (
     ServiceSpec,
     VolumeSpec,
 )
-from dray.templates.swarm import ValueScope, value_scope
+from dray.templates.swarm import ValueScope, has_placeholders, value_scope
 
 _TARGET_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 _PAUSE_MIN_S: Final = 0.1
@@ -86,8 +86,12 @@ def find_source_problem(source: str, volume: VolumeSpec | None) -> tuple[str, st
     if kind is DataKind.PLUGIN_VOLUME:
         message = f"cannot back up a volume of the driver {volume.driver[:100]}"
         return message, "use the storage system's own backups"
+    if path := find_bound_path(volume):
+        if has_placeholders(path) or has_placeholders(volume.name):
+            return "cannot back up a bound directory with placeholders", "use a bind mount"
+        return find_source_problem(path, None)
     if not kind.is_managed:
-        return _describe_device(kind, dict(volume.driver_opts))
+        return _describe_device(kind)
     return _PLACEHOLDER_PROBLEM if value_scope(volume.name) is ValueScope.TASK else None
 
 
@@ -96,13 +100,10 @@ def format_adoption_hint(volume: VolumeSpec) -> str:
     return f"replace `external: true` by `name: {volume.name[:255]}`, so that `dray up` adopts it"
 
 
-def _describe_device(kind: DataKind, options: dict[str, str]) -> tuple[str, str]:
+def _describe_device(kind: DataKind) -> tuple[str, str]:
     """Return the message and hint for a local volume that only mounts something else."""
     if kind is DataKind.BOUND_VOLUME:
-        return (
-            "cannot back up a volume that only binds a directory",
-            f"use a bind mount of {options['device'][:200]}, and set x-dray.backup on that mount",
-        )
+        return "cannot back up a volume that binds a relative path", "give `device` an absolute one"
     if kind is DataKind.TMPFS_VOLUME:
         return "cannot back up a tmpfs", "remove driver_opts to keep the data on disk"
     return "cannot back up a network share or a device", "use the storage system's own backups"

@@ -7,6 +7,7 @@ path is on a network file system, and whether an anonymous volume has been writt
 from __future__ import annotations
 
 import enum
+import posixpath
 from typing import assert_never
 
 from dray.data.catalogue import NETWORK_FILE_SYSTEMS
@@ -107,6 +108,14 @@ def classify_driver(driver: str, driver_opts: StringMap) -> DataKind:
     if not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(",")):
         return DataKind.BOUND_VOLUME
     return DataKind.TMPFS_VOLUME if options.get("type") == "tmpfs" else DataKind.DEVICE_VOLUME
+
+
+def find_bound_path(volume: VolumeSpec | None) -> str:
+    """Return the host's path that a volume's options bind; empty: it is no such volume."""
+    if volume is None or classify_volume(volume) is not DataKind.BOUND_VOLUME:
+        return ""
+    device = dict(volume.driver_opts)["device"]
+    return posixpath.normpath(f"/{device.lstrip('/')}") if device.startswith("/") else ""
 
 
 def writes_named_data(mount: Mount) -> bool:

@@ -72,6 +72,8 @@ class DataProtection:
         host_path: The directory or file on its node that became this volume; empty: none.
         is_host_path_live: The data's node keeps `host_path` current when the data is copied into
             the storage pool.
+        unaccepted_gaps: Those of the gaps that leave written data without what was asked for, and
+            that nobody has accepted; each says how to accept it.
     """
 
     project: str = ""
@@ -90,6 +92,7 @@ class DataProtection:
     backup_keep_tiers: Retention | None = None
     host_path: str = ""
     is_host_path_live: bool = False
+    unaccepted_gaps: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,9 +102,11 @@ class GetProtectionResponse:
     Attributes:
         header: The response header.
         defaults: The cluster's first, then by project.
-        data: By project and name; at most 5,000, and changed ones are left out last.
+        data: By project and name; at most 5,000. Changed and unprotected ones are left out last.
         omitted: The number of further ones.
         revision: The revision of the stored defaults, for `if_revision`; 0: there are none.
+        unprotected_count: How many volumes and directories have `unaccepted_gaps`, including
+            omitted ones. With any, `dray cluster protect` fails.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -109,6 +114,7 @@ class GetProtectionResponse:
     data: tuple[DataProtection, ...] = ()
     omitted: int = 0
     revision: int = 0
+    unprotected_count: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -72,7 +72,7 @@ def replicate(made, shop):
         ages = [replica["age_s"] for v in listed for replica in v.get("replicas", ())]
         return len(ages) == 4 and None not in ages and not any(v["activity"] for v in listed)
 
-    type_in(shop, "dray cluster protect --copies 2 --volume-loss 1m --yes")
+    type_in(shop, "dray cluster protect --copies 2 --yes")
     wait_for(are_replicated, "the volumes are replicated", deadline_s=150.0, poll_s=3.0)
     wait_until_running(made, shop, "host1")
 

@@ -1,7 +1,8 @@
 """Back up, replicate and fail over all data whose Compose file has no keys for that.
 
 The defaults also apply to projects that are deployed later. A file's own keys win. Without a
-setting, this shows the defaults and what they cover.
+setting, this shows the defaults and what they cover. It fails if written data is left without what
+was asked for; the defaults are stored all the same.
 """
 
 from __future__ import annotations
@@ -95,6 +96,7 @@ def _parse_target(text: str) -> str:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the defaults; or show what a change does, ask, and store it."""
     from dray.cli.terminal.confirm import require_confirmation
+    from dray.cli.workflows.storage.unprotected import report_unprotected
     from dray.client import Write
 
     change = _read_change(args)
@@ -112,7 +114,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         hint = "" if args.wait else " `dray volume ls` shows what is protected."
         print(f"The defaults are stored.{hint}", file=notes_stream, flush=True)
     if not args.wait:
-        return ExitCode.CONVERGED
+        return report_unprotected(context, view.reply)
     from dray.cli.workflows.storage.protection_wait import wait_until_protected
 
     projects, timeout_s = args.project_name, args.timeout

@@ -11,6 +11,7 @@ from typing import Final
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.storage.first_backups import secure_backup
+from dray.cli.workflows.storage.unprotected import report_unprotected
 from dray.client import Client
 from dray.clock import Clock, SystemClock
 from dray.cluster.protection_gaps import describe_gap, lacks_only_a_node
@@ -74,18 +75,21 @@ async def wait_until_protected(
     if saved and is_settled:
         backups, is_settled = await _wait_for_backups(client, saved, progress, clock, deadline_s)
         results += backups
+    with contextlib.suppress(Unavailable, DeadlineExceeded):  # the earlier response stands
+        reply = await client.get_protection(projects)  # a backup may have found a single file
     notes = [
         _Result(f"{data.project}/{data.volume}", "; ".join(data.gaps), is_met=True)
         for data in reply.data
         if data.copies == 1 and data.gaps
     ]
     _print_results(context, [*notes, *results])
+    status = report_unprotected(context, reply)
     if reply.omitted:
         context.warn(f"warning: {reply.omitted} more were not awaited: choose projects with -p")
     if not is_settled:
         context.warn("the wait has timed out; run `dray cluster protect --wait` to continue it")
         return ExitCode.TIMED_OUT
-    return ExitCode.CONVERGED if all(result.is_met for result in results) else ExitCode.REFUSED
+    return status if all(result.is_met for result in results) else ExitCode.REFUSED
 
 
 def _print_results(context: Context, results: Sequence[_Result]) -> None:
@@ -141,9 +145,7 @@ async def _wait_for_backups(
                 project, label = waiting[0].project, waiting[0].volume
                 name = f"{project}/{label}"
                 progress.show(project, f"{name}: waiting for a verified backup")
-                if (gap := await secure_backup(client, clock, project, label)) is None:
-                    results.append(_Result(name, "no backup: it is a single file", is_met=True))
-                else:
+                if (gap := await secure_backup(client, clock, project, label)) is not None:
                     results.append(_Result(name, gap or "backed up and verified", not gap))
                 del waiting[0]
     for volume in waiting:

@@ -16608,6 +16608,7 @@ class DataProtection(_message.Message):
     BACKUP_KEEP_TIERS_FIELD_NUMBER: _builtins.int
     HOST_PATH_FIELD_NUMBER: _builtins.int
     IS_HOST_PATH_LIVE_FIELD_NUMBER: _builtins.int
+    UNACCEPTED_GAPS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project of the volume or directory."""
     volume: _builtins.str
@@ -16648,6 +16649,12 @@ class DataProtection(_message.Message):
     def backup_keep_tiers(self) -> _spec_pb2.Retention:
         """The scheduled backups that are kept. Absent: see `backup_keep`."""
 
+    @_builtins.property
+    def unaccepted_gaps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of the gaps that leave written data without what was asked for, and that nobody has
+        accepted; each says how to accept it.
+        """
+
     def __init__(
         self,
         *,
@@ -16667,10 +16674,11 @@ class DataProtection(_message.Message):
         backup_keep_tiers: _spec_pb2.Retention | None = ...,
         host_path: _builtins.str = ...,
         is_host_path_live: _builtins.bool = ...,
+        unaccepted_gaps: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup_keep_tiers", b"backup_keep_tiers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_keep", b"backup_keep", "backup_keep_tiers", b"backup_keep_tiers", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "gaps", b"gaps", "host_path", b"host_path", "is_changed", b"is_changed", "is_host_path_live", b"is_host_path_live", "name", b"name", "needs_conversion", b"needs_conversion", "node", b"node", "paused_services", b"paused_services", "project", b"project", "volume", b"volume", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_keep", b"backup_keep", "backup_keep_tiers", b"backup_keep_tiers", "backup_schedule", b"backup_schedule", "backup_target", b"backup_target", "copies", b"copies", "gaps", b"gaps", "host_path", b"host_path", "is_changed", b"is_changed", "is_host_path_live", b"is_host_path_live", "name", b"name", "needs_conversion", b"needs_conversion", "node", b"node", "paused_services", b"paused_services", "project", b"project", "unaccepted_gaps", b"unaccepted_gaps", "volume", b"volume", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -16723,10 +16731,15 @@ class GetProtectionResponse(_message.Message):
     DATA_FIELD_NUMBER: _builtins.int
     OMITTED_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    UNPROTECTED_COUNT_FIELD_NUMBER: _builtins.int
     omitted: _builtins.int
     """The number of further ones."""
     revision: _builtins.int
     """The revision of the stored defaults, for `if_revision`; 0: there are none."""
+    unprotected_count: _builtins.int
+    """How many volumes and directories have `unaccepted_gaps`, including omitted ones. With any,
+    `dray cluster protect` fails.
+    """
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -16737,7 +16750,7 @@ class GetProtectionResponse(_message.Message):
 
     @_builtins.property
     def data(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataProtection]:
-        """By project and name; at most 5,000, and changed ones are left out last."""
+        """By project and name; at most 5,000. Changed and unprotected ones are left out last."""
 
     def __init__(
         self,
@@ -16747,10 +16760,11 @@ class GetProtectionResponse(_message.Message):
         data: _abc.Iterable[Global___DataProtection] | None = ...,
         omitted: _builtins.int = ...,
         revision: _builtins.int = ...,
+        unprotected_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "defaults", b"defaults", "header", b"header", "omitted", b"omitted", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "defaults", b"defaults", "header", b"header", "omitted", b"omitted", "revision", b"revision", "unprotected_count", b"unprotected_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -39,6 +39,7 @@ class ProtectionHandlers(Handlers):
             data=_truncate(data),
             omitted=max(0, len(data) - DATA_MAX),
             revision=get_revision(snapshot),
+            unprotected_count=sum(bool(item.unaccepted_gaps) for item in data),
         )
         return HandlerResult(response, state)
 
@@ -51,7 +52,7 @@ class ProtectionHandlers(Handlers):
 
 
 def _truncate(data: Sequence[DataProtection]) -> tuple[DataProtection, ...]:
-    kept = sorted(data, key=lambda item: not item.is_changed)[:DATA_MAX]
+    kept = sorted(data, key=lambda item: not (item.is_changed or item.unaccepted_gaps))[:DATA_MAX]
     return tuple(sorted(kept, key=lambda item: (item.project, item.volume)))
 
 

@@ -33,8 +33,8 @@ async def test_cluster_protect_defaults_need_confirmation_survive_applies_and_ca
         put = Put(keys.volume_key("shop", "shop_data"), encode(pin))
         await made.first.environment.store.commit(Txn((), (put,)))
         applied = await client.apply_project(project)
-        status, out, _ = await run_command(made, *PROTECT, "--dry-run")
-        assert status == 0
+        status, out, err = await run_command(made, *PROTECT, "--dry-run")
+        assert (status, "add a third one" in err) == (1, True)  # two nodes cannot fail over
         for cost in ("Pauses: shop/db.", "Disk space:", "half as fast", "up to 1m of acknowledged"):
             assert cost in out
         status, _, err = await run_command(made, *PROTECT)
@@ -42,19 +42,36 @@ async def test_cluster_protect_defaults_need_confirmation_survive_applies_and_ca
         assert "--yes" in err
         assert not (await client.list_replicated_volumes()).volumes
 
-        assert (await run_command(made, *PROTECT, "--yes"))[0] == 0
+        assert "are stored" in (await run_command(made, *PROTECT, "--yes"))[1]
         again = await client.apply_project(project)
         assert again.revision == applied.revision
         assert [change.kind for change in again.services] == [ChangeKind.UNCHANGED]
         [volume] = (await client.list_replicated_volumes()).volumes
         assert (volume.copies, volume.is_plain) == (2, True)
-        shown = json.loads((await dray(made, "cluster", "protect", "--format", "json"))[1])
+        _, text = await dray(made, "cluster", "protect", "--format", "json")
+        shown, _ = json.JSONDecoder().raw_decode(text)  # the error follows
+        assert (shown["unprotected_count"], bool(shown["data"][0]["unaccepted_gaps"])) == (1, True)
         assert (shown["defaults"][0]["copies"], shown["data"][0]["copies"]) == (2, 2)
         with pytest.raises(RevisionConflict):
             await client.update_protection(ProtectionChange(resets=True), Write(if_revision=0))
 
         assert (await run_command(made, "cluster", "protect", "--reset", "--yes"))[0] == 0
         assert not (await client.list_replicated_volumes()).volumes
+
+
+async def test_protect_fails_if_written_data_is_left_out_until_that_is_accepted():
+    """The defaults are stored all the same, and the library has the same result."""
+    container = replace(a_container(), mounts=(Mount(MountKind.BIND, "/srv/db", "/data"),))
+    async with cluster() as made, made.client() as client:
+        await made.register(a_node(1), a_node(2))
+        await client.apply_project(project_of(a_service("db", container=container)))
+        status, out, err = await run_command(made, *PROTECT, "--yes")
+        assert (status, "The defaults are stored." in out) == (1, True)
+        assert "shop//srv/db: no replica: dray cannot replicate a host path" in err
+        assert (await client.get_protection()).unprotected_count == 1
+        advice = err.rpartition("run `dray ")[2].partition("`")[0]
+        assert (await run_command(made, *advice.split(), "--yes"))[0] == 0
+        assert (await run_command(made, "cluster", "protect"))[0] == 0
 
 
 @pytest.mark.parametrize(("is_partial", "size"), [(False, "2.0 GiB"), (True, "0 B plus 1")])

@@ -43,7 +43,8 @@ async def wait(states, data=(DATA,), converted_at_s=math.inf):
     async def get_protection(_):
         if clock.now_s >= converted_at_s:
             return GetProtectionResponse(data=[replace(d, needs_conversion=False) for d in data])
-        return GetProtectionResponse(data=data)
+        count = sum(bool(item.unaccepted_gaps) for item in data)
+        return GetProtectionResponse(data=data, unprotected_count=count)
 
     async def list_volumes(_):
         state = states[min(int(clock.now_s), len(states) - 1)]
@@ -83,7 +84,7 @@ async def test_the_wait_fails_with_the_obstacle(state, expected, text):
 
 
 async def test_data_without_a_failover_or_a_replica_is_named_with_its_reason():
-    """The defaults leave it out, so there is nothing to wait for."""
+    """There is nothing to wait for; the scheduler says whether that is a failure."""
     manual = replace(DATA, volume_loss_max_s=0.0, gaps=("no failover: its file has `wait`",))
     path = DataProtection("shop", "/srv", "/srv", "n1", copies=1, gaps=("no replica: a path",))
     status, out, _ = await wait([SYNCED], (manual, path))
@@ -92,6 +93,10 @@ async def test_data_without_a_failover_or_a_replica_is_named_with_its_reason():
         "shop//srv: no replica: a path",
         "shop/db: replicated; no failover: its file has `wait`",
     ]
+    path = replace(path, unaccepted_gaps=("no replica: a path; accept it",))
+    status, _, err = await wait([SYNCED], (manual, path))
+    assert status == ExitCode.REFUSED
+    assert err.endswith("\n  shop//srv: no replica: a path; accept it\n")
 
 
 async def test_the_wait_covers_a_volume_that_gives_up_its_replicas():

@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import Any, Final, TypeAlias
 
 from dray.access.allowances import is_allowed
+from dray.data.kinds import find_bound_path
 from dray.errors import PermissionDenied
 from dray.model import (
     BackupPolicy,
@@ -124,7 +125,7 @@ class TenantPolicy:
             needs += after._find_entry_needs(path)
             if path.startswith("volumes."):  # the nodes still have it with its old options
                 needs += self._needs_by_volume_name.get(after._entries[path].name, ())
-        needs += after._find_backup_needs(self._backups)
+        needs += after._find_backup_needs(self._backups, changed)
         stored = []
         for name in sorted(edited):
             key = ServiceKey(self._project, name)
@@ -167,13 +168,19 @@ class TenantPolicy:
                 seen.add(name)
                 pending += self._list_live_specs(ServiceKey(self._project, name))
 
-    def _find_backup_needs(self, unchanged: Collection[BackupPolicy]) -> Iterator[Need]:
+    def _find_backup_needs(
+        self, unchanged: Collection[BackupPolicy], changed_entries: Collection[str]
+    ) -> Iterator[Need]:
         """Yield the needs of new and changed policies, and of the containers that they enter."""
         for policy in self._backups:
+            path = f"volumes.{policy.volume}"
+            is_new = not policy.is_opt_out and (policy not in unchanged or path in changed_entries)
+            if is_new and find_bound_path(self._entries.get(path)):
+                yield Need(policy.compose_path, "a backup of a host's directory", False)
             if policy in unchanged:
                 continue
             yield from find_needs(policy, self._project, policy.compose_path)
-            yield from self._find_entry_needs(f"volumes.{policy.volume}")
+            yield from self._find_entry_needs(path)
             for key in self._snapshot.services if policy.hooks or policy.verify else ():
                 specs = self._list_live_specs(key) if key.project == self._project else []
                 if policy.select_runners(specs):  # a task of any revision may run the hook

@@ -6,8 +6,10 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from dray.data.backups import normalize_volume
+from dray.data.kinds import find_bound_path
 from dray.machine.core.capabilities import Use
 from dray.model import BackupPolicy, VolumeSpec
+from dray.scheduler.features.protection.core import remedies
 from dray.scheduler.features.volumes.core.health import explain_lost_quorum
 from dray.scheduler.features.volumes.core.host_paths import is_path_kept_live
 from dray.scheduler.features.volumes.core.intents import explain_premature_conversion
@@ -37,7 +39,7 @@ def describe_change(
 
 
 def _get_settings(data: DataProtection) -> DataProtection:
-    return replace(data, gaps=(), paused_services=())
+    return replace(data, gaps=(), unaccepted_gaps=(), paused_services=())
 
 
 def _describe_all(view: ReplicationView, projects: Collection[str]) -> Iterator[DataProtection]:
@@ -78,6 +80,7 @@ def _describe(
         pinned_node_name(snapshot, pin) if pin else "",
         copies=volume.copies if volume else 1,
         gaps=tuple(f"{kind}: {reason}" for kind, reason in gaps.items() if reason),
+        unaccepted_gaps=_list_unaccepted(snapshot, data, gaps, group, policy),
         host_path=pin.host_path if pin and not pin.is_removed else "",
         is_host_path_live=pin is not None and is_path_kept_live(view.observed.nodes, pin),
     )
@@ -90,6 +93,27 @@ def _describe(
             backup_keep_tiers=policy.keep_tiers,
         )
     return _add_group(view, result, data.key, group) if group else result
+
+
+def _list_unaccepted(
+    snapshot: Snapshot,
+    data: DataSource,
+    gaps: Mapping[str, str],
+    group: VolumeGroup | None,
+    policy: BackupPolicy | None,
+) -> tuple[str, ...]:
+    if not any(gaps.values()) or not remedies.is_own_written_data(snapshot, data):
+        return ()
+    advice = {
+        "no replica": remedies.advise_on_replica(snapshot, data),
+        "no failover": remedies.advise_on_failover(snapshot, group) if group else "",
+        "no backup": remedies.advise_on_backup(data, policy),
+    }
+    return tuple(
+        f"{kind}: {reason}; {advice[kind]}"
+        for kind, reason in gaps.items()
+        if reason and advice[kind]
+    )
 
 
 def _add_group(
@@ -129,6 +153,8 @@ def _explain_no_replica(
         return "dray cannot replicate a host path; use a named volume or a relative path"
     if volume.has_explicit_single_copy:
         return "its file has `copies: 1`"
+    if find_bound_path(volume):
+        return "dray cannot replicate a volume that binds a host path; use a plain named volume"
     return protection.explain_no_copies(view.snapshot, data.project, volume)
 
 

@@ -23,8 +23,8 @@ from dray.cluster.verification import CHECKSUMS_VERIFIED, FAILED_START_KEY
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.model import ONLY_BY_HAND, Hook, NodeRecord
 from dray.model.retention import resolve_retention
-from dray.scheduler.features.volumes.backups.repairs import Repairs
 from dray.scheduler.features.volumes.backups.images import ImageBackups
+from dray.scheduler.features.volumes.backups.repairs import Repairs
 from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
 from dray.scheduler.features.volumes.backups.results import ResultStore
 from dray.scheduler.features.volumes.core.backups import catalog
@@ -100,7 +100,7 @@ class BackupOperations:
         is_doubted = any(repairs.is_doubted(member, target) for member in group)
         snapshot = self.environment.mirror.snapshot
         saved: dict[str, SavedSnapshot] = {}
-        gaps = {volume.name_on_node: self._describe_gap(snapshot, volume) for volume in group}
+        gaps = {volume.source: self._describe_gap(snapshot, volume) for volume in group}
 
         def collect(report: BackupReport) -> None:
             if report.saved is not None:
@@ -118,10 +118,10 @@ class BackupOperations:
                 plan = self._plan_backup(snapshot, group, is_manual=is_manual)
                 job = replace(job, back_up=replace(plan, accepts_size=accepts_size))
                 await self.repositories.run(node, job, on_progress, collect)
-                if any(member.name_on_node not in saved for member in group):
+                if any(member.source not in saved for member in group):
                     raise PeerMisbehaved(f"node {node.name} reported no backup")
                 for member in group:
-                    made = saved[member.name_on_node]
+                    made = saved[member.source]
                     if is_doubted or repairs.is_doubted(member, target):
                         await repairs.read_back(member, target, node, made, on_progress)
                     if is_doubted:
@@ -133,12 +133,12 @@ class BackupOperations:
                     await self.results.record_backup(member, target.spec.url, error)
                 raise
             for member in group:
-                made = saved[member.name_on_node]
+                made = saved[member.source]
                 await self.results.record_backup(
                     member, target.spec.url, started_s, made.warning, made.snapshot.tags
                 )
             for member in damaged:
-                backup_id = saved[member.name_on_node].snapshot.snapshot_id
+                backup_id = saved[member.source].snapshot.snapshot_id
                 await repairs.end_damage(member, target, backup_id)
 
     def _describe_gap(self, snapshot: Snapshot, volume: PolicyVolume) -> str:
@@ -151,7 +151,7 @@ class BackupOperations:
         group_tag = f"{self.environment.random_bytes(8).hex()}:{len(group)}" if group[1:] else ""
         sources = tuple(
             BackupSource(
-                volume.name_on_node,
+                volume.source,
                 catalog.tag_volume_backup(
                     snapshot.cluster, volume, SnapshotKind.VOLUME, group_tag, is_manual=is_manual
                 ),

@@ -67,7 +67,7 @@ class ResultStore:
         def change(status: BackupStatus) -> tuple[BackupStatus, list[EventDraft]]:
             history, events = self._advance(status.backups, outcome, volume.display_name, "backup")
             if isinstance(outcome, DrayError):
-                is_file = outcome.context.get("file") == volume.name_on_node
+                is_file = outcome.context.get("file") == volume.source
                 return replace(status, backups=history, is_file=is_file), events
             shrinkage = describe_shrinkage(parse_tags(tags))
             if shrinkage and not status.shrinkage:

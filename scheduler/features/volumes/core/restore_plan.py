@@ -22,7 +22,11 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.commands.core.rules.places import check_may_leave_place
-from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, require_pin
+from dray.scheduler.features.volumes.core.backups.volumes import (
+    PolicyVolume,
+    find_policy_volume,
+    require_pin,
+)
 from dray.scheduler.features.volumes.core.inventory.unowned import (
     find_external_spec,
     locate_external,
@@ -74,6 +78,8 @@ def describe_destination(
     refuse_if_unreadable(snapshot, project=project)
     if volume.pin is not None:
         require_pin(volume)
+    if volume.bound_path:
+        return VolumeTarget("", volume.bound_path, project)
     if name.startswith("/"):
         if is_everywhere(name) or not _is_written_by_project(snapshot, project, name):
             raise NotFound(f"no service of {project} writes to a bind mount of {name[:200]}")
@@ -304,7 +310,8 @@ def build_restored_pin(
     """
     snapshot = view.snapshot
     old = snapshot.volume_pins.get(key)
-    is_made = not key.volume.startswith("/")  # nodes do not report directories
+    # Nodes do not report directories, and a volume that binds one is created with its container.
+    is_made = not find_policy_volume(snapshot, key.project, key.volume).source.startswith("/")
     if old is None or old.node_id != node_id or old.is_removed:
         refuse_if_in_use(snapshot, view.observed.nodes, key)
         return pin_volume_to_node(snapshot, key, node_id, view.now_unix_s, is_made=is_made)

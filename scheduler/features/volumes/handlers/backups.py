@@ -226,7 +226,7 @@ def find_permitted_volume(snapshot: Snapshot, user: str, project: str, name: str
     volume = find_policy_volume(snapshot, check_project_name(project), name)
     is_path = volume.key.volume.startswith("/")
     if find_tenant(snapshot, user) is not None:
-        if is_path:
+        if is_path or volume.bound_path:
             raise PermissionDenied("a tenant cannot back up or restore a node's directory")
         if volume.is_external:
             raise PermissionDenied("a tenant cannot back up or restore an external volume")

@@ -56,7 +56,7 @@ async def save_replaced_data(jobs: BackupOperations, attempt: Attempt) -> None:
         return
     (volume, target, _), snapshot = _resolve(attempt), attempt.term.view().snapshot
     tags = tag_volume_backup(snapshot.cluster, volume, SnapshotKind.BEFORE_RESTORE)
-    source = BackupSource(volume.name_on_node, tags, volume.is_external)
+    source = BackupSource(volume.source, tags, volume.is_external)
     backup = VolumeBackupJob(volume.key.project, (source,), is_unused=True)
 
     node, reports = snapshot.nodes[attempt.node_id], list[BackupReport]()

@@ -10,14 +10,14 @@ from __future__ import annotations
 import fnmatch
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import lru_cache
 from typing import Final
 
 from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.data.backups import find_source_problem, normalize_volume
-from dray.data.kinds import DataKind, classify_path
+from dray.data.kinds import DataKind, classify_path, find_bound_path
 from dray.data.replication import find_least_loss_s, find_replication_obstacle
 from dray.data.retention import read_default_retention
 from dray.model import (
@@ -199,8 +199,17 @@ def list_data_sources(snapshot: Snapshot, project: str) -> list[DataSource]:
     return [
         DataSource(project, source, items[0].volume, tuple(items))
         for source, items in sorted(mounts.items())
-        if items[0].volume or classify_path(normalize_volume(source)) is DataKind.HOST_PATH
+        if _is_data(source, items)
     ]
+
+
+def _is_data(source: str, mounts: Sequence[DataMount]) -> bool:
+    """Return False for a system path, and for a host's directory that is only read."""
+    volume = mounts[0].volume
+    if not (path := find_bound_path(volume) if volume else normalize_volume(source)):
+        return True
+    is_written = any(not item.mount.read_only for item in mounts)
+    return is_written and classify_path(path) is DataKind.HOST_PATH
 
 
 @lru_cache(maxsize=_INDEXES_MAX)
@@ -244,11 +253,12 @@ def explain_no_backup(snapshot: Snapshot, data: DataSource) -> str:
         return "only global services read it"
     if pin is not None and pin.export:
         return f"it is on the network file system {pin.export}; back it up on its server"
-    if volume is not None and not volume.external:
+    if volume is not None and not (volume.external or find_bound_path(volume)):
         return ""
     if (status := snapshot.backup_statuses.get(data.key)) is not None and status.is_file:
         return "it is a single file; mount the directory that contains it"
-    if volume is not None and not (
+    is_external = volume is not None and volume.external
+    if is_external and not (
         pin is not None
         and all(is_external_pin_valid(snapshot, pin, m.record.spec) for m in data.mounts)
     ):

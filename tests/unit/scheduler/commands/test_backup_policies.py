@@ -161,6 +161,17 @@ def test_a_tenant_may_back_up_only_named_volumes_without_privileges(shop, policy
     assert caught.value.context["field"] == field
 
 
+def test_a_tenant_gets_no_backup_of_a_host_directory_through_a_volume_that_binds_it():
+    """Not even of one that an admin has given it."""
+    shop, options = Shop(), (("device", "/srv/db"), ("o", "bind"), ("type", "none"))
+    bound = replace(DB, volumes=tuple(replace(v, driver_opts=options) for v in DB.volumes))
+    shop.apply(replace(bound, backups=()))
+    policy = BackupPolicy("data", "offsite")
+    with pytest.raises(PermissionDenied, match="a backup of a host's directory"):
+        shop.apply(replace(bound, backups=(policy,)), "tenant")
+    shop.apply(replace(bound, backups=(policy,)))
+
+
 @pytest.mark.parametrize("keys", [{"before": Hook(("a",))}, {"verify": "@daily"}])
 def test_a_tenant_cannot_add_backup_hooks_or_verify_to_a_privileged_service(keys):
     """A policy that runs nothing in the container is allowed."""

@@ -8,9 +8,18 @@ from typing import Final
 
 from dray.cluster.anonymous_volumes import make_anonymous_name, parse_anonymous_key
 from dray.cluster.directories import is_directory_key, make_directory_volume_name
+from dray.data.backups import find_source_problem
 from dray.data.databases import find_database_mounts
+from dray.data.kinds import find_bound_path
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
-from dray.model import BackupPolicy, DependencyCondition, ServiceSpec, TaskAssignment, is_everywhere
+from dray.model import (
+    BackupPolicy,
+    DependencyCondition,
+    ServiceSpec,
+    TaskAssignment,
+    VolumeSpec,
+    is_everywhere,
+)
 from dray.scheduler.features.volumes.core.inventory.unowned import locate_external
 from dray.scheduler.planning.reconcile.data.anonymous_volumes import list_project_volumes
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
@@ -37,12 +46,14 @@ class PolicyVolume:
         label: Its name in commands and tags: the Compose key, unless each replica has its own.
         policy: Its policy; one without a target stands for none.
         pin: Where its data is; None: it has none yet.
+        bound_path: The directory that the volume's options bind; empty: it is no such volume.
     """
 
     key: VolumeKey
     label: str
     policy: BackupPolicy
     pin: VolumePin | None
+    bound_path: str = ""
 
     @property
     def display_name(self) -> str:
@@ -58,6 +69,11 @@ class PolicyVolume:
     def name_on_node(self) -> str:
         """Docker's name of it, or its directory."""
         return strip_slot_suffix(self.key.volume)
+
+    @property
+    def source(self) -> str:
+        """What a backup reads and a restore replaces: a Docker volume, or a directory."""
+        return self.bound_path or self.name_on_node
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,14 +112,22 @@ def _resolve_policy(
     snapshot: Snapshot, project: str, policy: BackupPolicy, pins: Iterable[VolumePin]
 ) -> Iterator[PolicyVolume]:
     volumes = list_project_volumes(snapshot, project)
-    name = next((item.name for item in volumes if item.key == policy.volume), policy.volume)
+    spec = next((item for item in volumes if item.key == policy.volume), None)
+    name, path = spec.name if spec else policy.volume, _find_backed_up_path(spec)
     matches = [pin for pin in pins if could_expand_to(name, strip_slot_suffix(pin.volume))]
     for pin in matches:
         label = policy.volume if pin.volume == name else pin.volume
-        has_data = not pin.is_removed and (pin.is_made or pin.is_external or name.startswith("/"))
-        yield PolicyVolume(VolumeKey(project, pin.volume), label, policy, pin if has_data else None)
+        is_directory = bool(path) or name.startswith("/")  # nodes do not report those
+        has_data = not pin.is_removed and (pin.is_made or pin.is_external or is_directory)
+        key = VolumeKey(project, pin.volume)
+        yield PolicyVolume(key, label, policy, pin if has_data else None, path)
     if not matches:
-        yield PolicyVolume(VolumeKey(project, name), policy.volume, policy, None)
+        yield PolicyVolume(VolumeKey(project, name), policy.volume, policy, None, path)
+
+
+def _find_backed_up_path(spec: VolumeSpec | None) -> str:
+    path = find_bound_path(spec)
+    return path if spec and path and find_source_problem(spec.key, spec) is None else ""
 
 
 def find_policy_volume(snapshot: Snapshot, project: str, volume: str) -> PolicyVolume:
@@ -114,7 +138,8 @@ def find_policy_volume(snapshot: Snapshot, project: str, volume: str) -> PolicyV
     for known in list_policy_volumes(snapshot, project):
         if volume in (known.label, known.key.volume):
             return known
-    names = {spec.key: spec.name for spec in list_project_volumes(snapshot, project)}
+    specs = {spec.key: spec for spec in list_project_volumes(snapshot, project)}
+    names = {key: spec.name for key, spec in specs.items()}
     if volume in names:
         name, label = names[volume], volume
     elif owner := parse_anonymous_key(volume):
@@ -129,7 +154,8 @@ def find_policy_volume(snapshot: Snapshot, project: str, volume: str) -> PolicyV
         name, label = f"{project}_{volume}", volume
     pin = snapshot.volume_pins.get(VolumeKey(project, name))
     pin = None if pin is None or pin.is_removed else pin
-    return PolicyVolume(VolumeKey(project, name), label, BackupPolicy(label, ""), pin)
+    path = _find_backed_up_path(specs.get(label))
+    return PolicyVolume(VolumeKey(project, name), label, BackupPolicy(label, ""), pin, path)
 
 
 def refuse_if_per_replica(snapshot: Snapshot, volume: PolicyVolume) -> None:

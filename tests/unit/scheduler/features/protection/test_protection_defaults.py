@@ -8,7 +8,7 @@ import pytest
 
 from dray.compose.mounts.imported_files import mark_as_imported
 from dray.data.retention import format_retention, parse_retention, write_default_retention
-from dray.errors import InvalidRequest, NotFound
+from dray.errors import InvalidRequest, NotFound, PermissionDenied
 from dray.model import (
     Availability,
     BackupPolicy,
@@ -19,6 +19,7 @@ from dray.model import (
     ServiceMode,
     ServiceModeKind,
     SetOptions,
+    VolumeLoss,
     VolumeSpec,
 )
 from dray.model.retention import DEFAULT_RETENTION
@@ -30,6 +31,11 @@ from dray.scheduler.features.volumes.core.intents import (
     explain_premature_conversion,
     is_conversion_due,
 )
+from dray.scheduler.features.volumes.core.restore_plan import (
+    build_restored_pin,
+    describe_destination,
+)
+from dray.scheduler.features.volumes.handlers.backups import find_permitted_volume
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile.data.protection import (
     explain_no_copies,
@@ -155,6 +161,7 @@ LEFT_OUT = {
     ),
     "the only manager": (with_managers(plain(), N1), (2, 60.0, "s3")),
 }
+NO_FAILURES = {"replicate each other"}
 
 
 @pytest.mark.parametrize("reason", LEFT_OUT)
@@ -164,6 +171,81 @@ def test_a_default_that_does_not_suit_a_volume_is_skipped_with_a_reason(reason):
     data = preview(view)["data"]
     assert summarize(data) == expected
     assert reason in " ".join(data.gaps)
+    assert (reason in " ".join(data.unaccepted_gaps)) == (reason not in NO_FAILURES)
+
+
+def with_options(**options):
+    """Return shop/data with options of the local driver."""
+    return replace(PLAIN, driver_opts=tuple(sorted(options.items())))
+
+
+BOUND = with_options(type="none", o="bind", device="/srv/db/")
+READER = also_mounting(service("web", (), 0.0), Mount(MountKind.VOLUME, "data", "/d", True))
+SOCKET = Mount(MountKind.BIND, "/var/run/docker.sock", "/s")
+
+
+@pytest.mark.parametrize(
+    ("user", "volume", "gaps"),
+    [
+        (DB, BOUND, {"no replica": "set `x-dray: {copies: 1}` on the volume"}),
+        (DB, replace(BOUND, has_explicit_single_copy=True), {}),
+        (
+            DB,
+            replace(PLAIN, external=True),
+            {"no replica": "`name: ", "no backup": "backup: false"},
+        ),
+        (
+            also_mounting(DB, HOST_PATH),
+            PLAIN,
+            {"no replica": "protect -p shop --copies 1`", "no failover": "volume_loss: wait"},
+        ),
+        (with_extensions(DB, has_explicit_wait=True), PLAIN, {}),
+        (with_extensions(DB, volume_loss=VolumeLoss.ACCEPT), BOUND, {}),
+        (also_mounting(DB, SOCKET), PLAIN, {}),
+        (DB, with_options(type="tmpfs", device="tmpfs"), {}),
+        (READER, BOUND, {}),
+        (READER, replace(PLAIN, external=True), {}),
+    ],
+)
+def test_only_written_data_that_nobody_has_exempted_is_a_failure(user, volume, gaps):
+    """Each gap says how to accept it."""
+    view = plain(user, volumes=(volume,))
+    texts = [gap for data in preview(view).values() for gap in data.unaccepted_gaps]
+    found = dict(text.split(": ", 1) for text in texts)
+    assert found.keys() == gaps.keys()
+    assert all(advice in found[kind] for kind, advice in gaps.items())
+    exempt = protect(protect(view, **ALL), "shop", copies=1, backup_target="")
+    assert not any(data.unaccepted_gaps for data in describe_change(exempt, exempt.snapshot, ()))
+
+
+def test_an_opt_out_or_another_owner_accepts_the_gaps_of_an_external_volume():
+    """The owner's volume is judged instead."""
+    volume = replace(PLAIN, external=True, has_explicit_single_copy=True)
+    spec = ProjectSpec("shop", volumes=(volume,), backups=(BackupPolicy("data", "", "never"),))
+    data = preview(with_store(plain(), projects={"shop": ProjectRecord(spec)}))["data"]
+    assert (len(data.gaps), data.unaccepted_gaps) == (2, ())
+    view = plain(volumes=(replace(PLAIN, external=True),))
+    view = with_store(
+        view,
+        projects={**view.snapshot.projects, "old": ProjectRecord(ProjectSpec("old"))},
+        volume_pins={VolumeKey("old", "shop_data"): VolumePin("old", "shop_data", N1)},
+    )
+    assert not preview(view)["data"].unaccepted_gaps
+
+
+def test_a_volume_that_binds_a_directory_is_backed_up_and_restored_as_that_directory():
+    """Compose may have created it, so its node never reports it. A tenant's is left out."""
+    pin = VolumePin("shop", "shop_data", N1)
+    view = protect(with_store(plain(volumes=(BOUND,)), volume_pins={DATA: pin}), **ALL)
+    [volume] = list_policy_volumes(view.snapshot)
+    assert (volume.label, volume.source, volume.pin) == ("data", "/srv/db", pin)
+    target = describe_destination(view.snapshot, volume, may_be_undeclared=False)
+    assert (target.name, target.made) == ("/srv/db", None)
+    assert not build_restored_pin(with_store(view, assignments={}), DATA, N2, "restore").is_made
+    view = with_store(view, users={"ann": User("ann", Role.TENANT, ("shop",))})
+    assert not list_policy_volumes(view.snapshot)
+    with pytest.raises(PermissionDenied, match="a node's directory"):
+        find_permitted_volume(view.snapshot, "ann", "shop", "data")
 
 
 @pytest.mark.parametrize("is_imported", [False, True])
