@@ -165,7 +165,14 @@ class Repository:
                 on_written=lambda done: on_progress(min(done, total_bytes), total_bytes),
                 cache_directory=cache_directory,
             )
-            await self._runner.run_once(call)
+            try:
+                await self._runner.run_once(call)
+            except DrayError as error:
+                if "archive/tar" not in error.message:
+                    raise
+                # tar cannot hold every extended attribute. zip has none, but takes more CPU time.
+                arguments = (*call.arguments, "--archive=zip")
+                await self._runner.run_once(dataclasses.replace(call, arguments=arguments))
 
     async def repair(self, cache_directory: str) -> None:
         """Make sure that no new backup can reuse damaged data; see `repair_repository`."""

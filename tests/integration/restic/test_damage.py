@@ -99,7 +99,7 @@ def test_a_whole_backup_is_read_and_needs_no_repair(tmp_path, target, volume):
     (volume / "link").symlink_to("/nowhere")
     (volume / os.fsdecode(b"\xff" + b"n" * 200)).touch()
     os.chown(volume / "sub/a", 4_000_000_000, 4_000_000_000)
-    os.setxattr(volume / "sub/a", "user.name", b"\0\xff")
+    os.setxattr(volume / "sub/a", "user.not=for tar", b"\0\xff")
     repository = open_repository(tmp_path, target)
     run(read_through(tmp_path, repository, run(back_up(repository, volume)).snapshot_id))
     files = sorted(target.rglob("*"))

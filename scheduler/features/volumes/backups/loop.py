@@ -17,7 +17,7 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.backups.cluster_state import ClusterStateBackups
 from dray.scheduler.features.volumes.backups.operations import BackupOperations, expire_backups
 from dray.scheduler.features.volumes.core.backups.damage import (
-    derive_weekly_schedule,
+    derive_default_schedule,
     has_damage,
     is_repair_due,
     needs_trial,
@@ -326,7 +326,7 @@ class BackupLoop:
         name, history = ("verification", volume.display_name), status.verifications
         schedule, retries_max = policy.verify, 0 if has_damage(status) else VERIFICATION_RETRIES_MAX
         if not schedule and status.weekly_since_unix_s:
-            schedule = derive_weekly_schedule(snapshot.cluster.cluster_id, volume)
+            schedule = derive_default_schedule(snapshot.cluster.cluster_id, volume, status)
             since_s = status.weekly_since_unix_s
         if not status.backups.succeeded_unix_s or not self._is_due(
             name, schedule, policy.timezone, history, since_s, retries_max

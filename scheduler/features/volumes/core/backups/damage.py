@@ -23,11 +23,15 @@ REPAIR_DELAY_MAX_S: Final = 7 * 86_400.0
 _MINUTES_PER_WEEK: Final = 7 * 24 * 60
 
 
-def derive_weekly_schedule(cluster_id: str, volume: PolicyVolume) -> str:
-    """Return the default schedule of a volume's verifications; each volume has its own minute."""
+def derive_default_schedule(cluster_id: str, volume: PolicyVolume, status: BackupStatus) -> str:
+    """Return when a volume's backup is read: weekly, each volume at its own minute.
+
+    After a failure that says nothing about the backup, such as an outage, it is daily.
+    """
     digest = hashlib.sha256(f"{cluster_id}/{volume.display_name}".encode()).digest()
     hours, minute = divmod(int.from_bytes(digest) % _MINUTES_PER_WEEK, 60)
-    return f"{minute} {hours % 24} * * {hours // 24}"
+    is_open = status.verifications.failures and status.is_read_failure and not has_damage(status)
+    return f"{minute} {hours % 24} * * {'*' if is_open else hours // 24}"
 
 
 def has_damage(status: BackupStatus | None) -> bool:

@@ -18,6 +18,7 @@ from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetR
 from dray.views import BackupTargetSpec, RunHistory
 
 DAY_S = 86_400
+FINE = BackupStatus("shop", "data", "/backups")
 
 
 def a_volume(label="data", verify=""):
@@ -27,25 +28,27 @@ def a_volume(label="data", verify=""):
 
 
 def test_default_verifications_are_weekly_and_spread_over_the_week():
-    """Each day gets a share."""
+    """Each day gets a share. One that met an outage does not wait for another week."""
     days = Counter()
     for number in range(140):
-        schedule = Schedule.parse(damage.derive_weekly_schedule("c", a_volume(f"v{number}")), "")
+        text = damage.derive_default_schedule("c", a_volume(f"v{number}"), FINE)
+        schedule = Schedule.parse(text, "")
         first_s = schedule.next_time_after(0.0)
         assert schedule.next_time_after(first_s) - first_s == 7 * DAY_S
         days[first_s // DAY_S] += 1
     assert len(days) == 7
     assert max(days.values()) < 35
+    cut_off = replace(FINE, verifications=RunHistory(0.0, 1.0, 3, "timeout"), is_read_failure=True)
+    assert damage.derive_default_schedule("c", a_volume(), cut_off).endswith(" * * *")
 
 
 def test_reading_a_backup_does_not_withdraw_a_failed_start():
     """Otherwise, only an explicit schedule starts a container."""
-    fine = BackupStatus("shop", "data", "/backups")
-    failed = replace(fine, verifications=RunHistory(0.0, 1.0, 1, "it exited"))
+    failed = replace(FINE, verifications=RunHistory(0.0, 1.0, 1, "it exited"))
     assert damage.needs_trial(a_volume(), failed)
     assert not damage.needs_trial(a_volume(), replace(failed, is_read_failure=True))
-    assert not damage.needs_trial(a_volume(), fine)
-    assert damage.needs_trial(a_volume(verify="@daily"), fine)
+    assert not damage.needs_trial(a_volume(), FINE)
+    assert damage.needs_trial(a_volume(verify="@daily"), FINE)
 
 
 def test_a_failed_repair_is_retried_ever_more_rarely():
