@@ -109,9 +109,10 @@ class NoticeKind(enum.Enum):
     STRICT_UMASK = _Style(
         Importance.ADVICE,
         "this checkout has umask {names}, so read-only files keep the wider modes that are "
-        "deployed; to make one private, declare it under `secrets:`",
+        "deployed; to make one private, declare it under `secrets:` with a `mode`",
         "note",
     )
+    FILE_ACCESS = _Style(Importance.DANGER)
     MISSING_FILE = _Style(
         Importance.ADVICE, "missing, so created as directories despite their names: {names}"
     )
@@ -153,11 +154,6 @@ class NoticeKind(enum.Enum):
     )
     READ_ONLY_FILE = _Style(
         Importance.ADVICE, "{names}: each is mounted read-only, whatever its mode; edit a copy"
-    )
-    EXECUTABLE_FILE = _Style(
-        Importance.ADVICE,
-        "{names}: each is executable here, but not in containers; to run one, add `mode: 0555` "
-        "where a service mounts it",
     )
     VIRTUAL_IP = _Style(
         Importance.ADVICE,

@@ -43,6 +43,7 @@ from dray.views import (
     Submission,
 )
 lazy from dray.compose.mounts.local_mounts import LocalMountSources
+lazy from dray.deploy.file_owners import apply_file_access, list_source_paths, read_file_access
 lazy from dray.deploy.git_commit import read_commit
 lazy from dray.deploy.images.build_graph import (
     link_builds,
@@ -52,7 +53,11 @@ lazy from dray.deploy.images.building import fetch_targets
 lazy from dray.deploy.images.docker_client import list_compose_volumes
 lazy from dray.deploy.images.local_builds import LocalBuilds
 lazy from dray.deploy.images.transfers import TransferDisplay
-lazy from dray.deploy.local_files import read_mount_source, resolve_local_mounts
+lazy from dray.deploy.local_files import (
+    fetch_cluster_facts,
+    read_mount_source,
+    resolve_local_mounts,
+)
 
 if TYPE_CHECKING:
     from dray.deploy.directories.checkout import CheckoutDirectories
@@ -196,9 +201,12 @@ class Deployment:
         mounted: Iterable[tuple[str, bytes]] = ()
         mounts = (mount for spec in written.services for mount in spec.task.container.mounts)
         has_paths = any(mount.kind is MountKind.BIND for mount in mounts)
-        if has_paths:
+        has_files = bool(written.configs or written.secrets) and bool(
+            list_source_paths(written, self.loaded.config)
+        )
+        if has_paths or has_files:
             read = await self._fetch_deployed(client)
-        notices: list[Notice] = []
+        notices = await self._apply_file_access(client) if has_files else []
         if has_paths or options.places or options.all_notices:
             named = set(self._submission.named_services) or self._selected
             resolved, self._directories = await resolve_local_mounts(
@@ -236,11 +244,25 @@ class Deployment:
                 files=files,
                 images=dataclasses.replace(self._submission.images, host=host),
                 docker_ranges=find_docker_ranges(written, mounted),
-                read=read if has_paths else None,
+                read=read,
                 outdated_services=tuple(sorted(outdated)),
             )
 
         self._submission = await asyncio.to_thread(describe)
+
+    async def _apply_file_access(self, client: Client) -> list[Notice]:
+        """Give configs and secrets the owners and modes of their files; return the warnings."""
+        cluster, loaded = await fetch_cluster_facts(client, self._deployed), self.loaded
+        is_server = cluster.is_only_this_host or bool(cluster.local_node_identifiers)
+        project, notices = await asyncio.to_thread(
+            apply_file_access,
+            loaded.project,
+            loaded.config,
+            self._deployed,
+            lambda path: read_file_access(path, self.directory, is_server=is_server),
+        )
+        self.loaded = dataclasses.replace(loaded, project=project)
+        return notices
 
     async def _fetch_deployed(self, client: Client) -> ReadRelease:
         self._deployed = None

@@ -81,7 +81,7 @@ def _list_missing_secrets(loaded: Loaded, clean: Callable[[str], str]) -> Iterat
 
 
 def _check_settings(loaded: Loaded) -> Iterator[Notice]:
-    for path, entry, users in list_mounted_files(loaded, lambda mode: bool(mode & _WRITE_BITS)):
+    for path, entry, users in _list_writable_files(loaded):
         if not (entry.get("file") or entry.get("external")):
             text = f"{path} is mounted read-only, whatever its mode; edit a copy of it"
             yield Notice(NoticeKind.READ_ONLY_FILE, path, text, services=users)
@@ -96,16 +96,16 @@ def _check_settings(loaded: Loaded) -> Iterator[Notice]:
         yield Notice(NoticeKind.LOCAL_IMAGE, reference, text, services=tuple(names))
 
 
-def list_mounted_files(
-    loaded: Loaded, is_wanted: Callable[[int], bool]
+def _list_writable_files(
+    loaded: Loaded,
 ) -> Iterator[tuple[str, Mapping[str, Any], tuple[str, ...]]]:
-    """Yield the path and entry of each config and secret with the services that give it a mode."""
+    """Yield the path and entry of each config and secret with the services that want to write."""
     config: Any = loaded.config
     for section in ("configs", "secrets"):
         users: dict[str, list[str]] = {}
         for spec in loaded.project.services:
             for mount in getattr(spec.task.container, section):
-                if is_wanted(mount.mode):
+                if mount.mode & _WRITE_BITS:
                     users.setdefault(mount.source, []).append(spec.name)
         for key, entry in (config.get(section) or {}).items():
             if entry and key in users:

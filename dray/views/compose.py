@@ -13,8 +13,8 @@ from dray.views.header import NO_HEADER, ResponseHeader
 class ProjectFile:
     """A Compose file, or a file that one refers to.
 
-    Mode and owner matter only for a bind-mounted file. If they are absent, it keeps those of its
-    deployed copy; a new copy is then world-readable and belongs to root.
+    Mode and owner matter for a bind-mounted file, a config or a secret. If they are absent, it
+    keeps those of its deployed copy; a new copy is then world-readable and belongs to root.
 
     Attributes:
         path: Relative, with "/" between directories and without ".."; at most 1,024 characters.

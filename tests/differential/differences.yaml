@@ -301,12 +301,6 @@ client-proxies-are-not-passed:
   reason: containers would be replaced whenever another user deploys
   says: do not get the proxies
 
-file-mode-is-not-copied:
-  compose: mounts the `file` of a config or secret with its owner and mode
-  dray: applies `uid`, `gid` and `mode` (0444), and warns if the file is executable
-  reason: nodes get the content, as in Swarm
-  says: is executable here
-
 
 # --- files on other nodes ---
 

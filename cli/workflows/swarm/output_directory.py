@@ -22,6 +22,7 @@ _PLAN_FILE_NAME: Final = "plan.json"
 _DIGESTS_KEY: Final = "files"  # in the plan: SHA-256 of each file as it was written, by its path
 _PROJECT_NAME_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
 _DIRECTORY_MODE: Final = 0o700  # variables often hold passwords
+_CONFIG_MODE: Final = 0o644  # `dray up` passes it on, and Swarm lets every user read a config
 
 
 def read_generated_file_digests(directory: Path) -> dict[str, str]:
@@ -83,7 +84,7 @@ def write_stack(
             kept.append(str(path))
             continue
         if before != content:
-            write_file(path, content)
+            write_file(path, content, 0o600 if name == COMPOSE_FILE_NAME else _CONFIG_MODE)
         digests[key] = _sha256_hex(content)
     return tuple(kept)
 

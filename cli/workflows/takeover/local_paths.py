@@ -39,6 +39,7 @@ from dray.deploy.directories.server_directories import (
     describe_server_directory,
     inspect_server_directories,
 )
+from dray.deploy.file_owners import FileAccess, apply_file_access
 from dray.deploy.local_files import fetch_cluster_facts
 from dray.deploy.options import DeployOptions, ExistingDirectory
 from dray.deploy.trusted_ranges import (
@@ -146,7 +147,8 @@ class _NodePaths:
         self, cluster: ClusterFacts, output: DeployOutput
     ) -> tuple[DirectoryPlan, ProjectSpec]:
         """Return the volumes, and the project with them and with its copies."""
-        project = self._loaded.project
+        loaded = self._loaded
+        project, _ = apply_file_access(loaded.project, loaded.config, None, self._read_access)
         plan = plan_directories(project, self.files, cluster)
         # A tree would have to be uploaded, and a file that cannot be linked would be an old copy.
         unfit = {
@@ -188,6 +190,13 @@ class _NodePaths:
 
     def _fetch(self, path: str) -> HostFile | None:
         return self._node_files.fetch(self.locate(path), is_mounted=True)
+
+    def _read_access(self, path: str) -> FileAccess | None:
+        """Return what the containers see of a file; one outside a checkout may be absolute."""
+        file = self._node_files.fetch(self.locate(path)) or self._node_files.fetch(path)
+        if file is None or not stat.S_ISREG(file.mode):
+            return None
+        return FileAccess(file.mode, file.uid, file.gid, is_chosen=True)
 
     def _is_link(self, path: str) -> bool:
         return (file := self._node_files.fetch(self.locate(path))) is not None and file.is_link

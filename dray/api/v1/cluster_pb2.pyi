@@ -1816,8 +1816,8 @@ Global___ApplyComposeRequest: _TypeAlias = ApplyComposeRequest  # noqa: Y015
 class ProjectFile(_message.Message):
     """A Compose file, or a file that one refers to.
 
-    Mode and owner matter only for a bind-mounted file. If they are absent, it keeps those of its
-    deployed copy; a new copy is then world-readable and belongs to root.
+    Mode and owner matter for a bind-mounted file, a config or a secret. If they are absent, it keeps
+    those of its deployed copy; a new copy is then world-readable and belongs to root.
     """
 
     DESCRIPTOR: _descriptor.Descriptor

@@ -518,6 +518,8 @@ def _format_field(field: str, value: Any) -> str:
         return _format_value(value)
     if field.endswith(("cpu_millis", "millis_per_gpu")):
         return format_cpus(int(value))
+    if field.rpartition(".")[2] == "mode":
+        return f"{int(value):04o}"
     if field.endswith("_bytes"):
         return format_bytes(int(value))
     return format_duration(value) if field.endswith("_s") else _format_value(value)

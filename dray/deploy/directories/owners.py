@@ -23,7 +23,7 @@ _MAC_GID: Final = 20  # "staff", the group of all users of macOS
 
 def find_common_user(services: Iterable[ServiceSpec]) -> tuple[int, int] | None:
     """Return the ids of the user of all these services; None: they differ, or are not numbers."""
-    users = {_parse_user(service.task.container.user) for service in services}
+    users = {parse_user(service.task.container.user) for service in services}
     return users.pop() if len(users) == 1 else None
 
 
@@ -36,7 +36,7 @@ def choose_writer_user(path: ShippedPath, checkout_owner: tuple[int, int] | None
     }
     users = {container.user for container in writers.values()} - {"", "0", "0:0", "root"}
     are_alike = len({item.user or item.image.reference for item in writers.values()}) == 1
-    used_ids = {_USUAL_UID, *(n for user in users for n in _parse_user(user) or ())} - {0}
+    used_ids = {_USUAL_UID, *(n for user in users for n in parse_user(user) or ())} - {0}
     may_need_checkout_owner = not are_alike and not used_ids.isdisjoint(checkout_owner or ())
     if not writers or may_need_checkout_owner:
         return None
@@ -55,13 +55,13 @@ def list_access_warnings(path: ShippedPath, manifest: Manifest, label: str) -> I
             "write to it; use `chmod` or `chown` here for such a program"
         )
     for name, service in sorted(path.services.items()):
-        user = _parse_user(service.task.container.user)
+        user = parse_user(service.task.container.user)
         for part in sorted(set(_list_written_parts(path, service))):
             entry = entries.get(part.removeprefix("/"))
             if entry is None or user is None or not user[0] or entry.mode & stat.S_IWOTH:
                 continue
             is_given = manifest.writer_user and not entry.flags & EntryFlag.OWNER_CHOSEN
-            owner = _parse_user(manifest.writer_user or "") if is_given else (entry.uid, entry.gid)
+            owner = parse_user(manifest.writer_user or "") if is_given else (entry.uid, entry.gid)
             is_in_group = owner and owner[1] == user[1] and entry.mode & stat.S_IWGRP
             if owner and owner[0] != user[0] and not is_in_group:
                 shown = label if path.is_file else f"{label.rstrip('/')}{part}".rstrip("/")
@@ -91,14 +91,11 @@ def settle_copy_owners(
         old = _index_files(before) if before and before.user == container.user else {}
 
         def settle_file(file: FileMount) -> FileMount:
-            is_chosen = (file.uid, file.gid) != tuple(map(str, checkout_owner))
-            previous, is_private = old.get(file.target), not is_public(file.mode)
-            if file.source in declared or (is_chosen and is_private):
+            if file.source in declared:
                 return file
-            if previous and (previous.source, previous.mode) == (file.source, file.mode):
-                return previous
-            user = _parse_user(container.user) if is_private else None
-            return replace(file, uid=str(user[0]), gid=str(user[1])) if user else file
+            is_chosen = (file.uid, file.gid) != tuple(map(str, checkout_owner))
+            previous = old.get(file.target)
+            return choose_copy_owner(file, previous, container.user, is_chosen=is_chosen)
 
         settled = replace(
             container,
@@ -108,6 +105,23 @@ def settle_copy_owners(
         return replace(service, task=replace(service.task, container=settled))
 
     return replace(project, services=tuple(map(settle, project.services)))
+
+
+def choose_copy_owner(
+    file: FileMount, previous: FileMount | None, user: str, *, is_chosen: bool
+) -> FileMount:
+    """Return a read-only file with the owner that it gets in a container that runs as `user`.
+
+    Args:
+        is_chosen: Its local owner is a user's decision.
+    """
+    is_private = not is_public(file.mode)
+    if is_chosen and is_private:
+        return file
+    if previous and (previous.source, previous.mode) == (file.source, file.mode):
+        return previous
+    ids = parse_user(user) if is_private else None
+    return replace(file, uid=str(ids[0]), gid=str(ids[1])) if ids else file
 
 
 def _index_files(container: ContainerSpec) -> dict[str, FileMount]:
@@ -123,7 +137,8 @@ def _list_written_parts(path: ShippedPath, service: ServiceSpec) -> Iterator[str
             yield f"/{part.strip('/')}"
 
 
-def _parse_user(user: str) -> tuple[int, int] | None:
+def parse_user(user: str) -> tuple[int, int] | None:
+    """Return the ids in a service's `user`; None: it is a name, or the image decides."""
     uid, _, gid = user.partition(":")
     is_number = uid.isdecimal() and len(user) <= 20
     return (int(uid), int(gid) if gid.isdecimal() else 0) if is_number else None

@@ -107,7 +107,7 @@ executable-file-as-a-config:
     - chmod +x run.sh
     - compose up --wait
     - compose exec -T app /mounted
-    - {do: compose exec -T app test -x /script, differs: {file-mode-is-not-copied: [exit]}}
+    - compose exec -T app test -x /script
     - {do: compose exec -T app touch /inline, differs: {inline-configs-are-read-only: [exit]}}
 
 tmpfs-and-shared-memory:

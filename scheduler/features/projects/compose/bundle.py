@@ -9,9 +9,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from dray.cluster.directories import is_public
 from dray.compose import Position
 from dray.deploy.directories.scan import Status
 from dray.deploy.directories.versions import Shipment
+from dray.deploy.file_owners import FileAccess
 from dray.errors import InvalidRequest
 from dray.model import ProjectSpec
 from dray.views import ProjectFile, Submission
@@ -135,6 +137,14 @@ class BundleFiles:
         owner = (file.uid or 0, file.gid or 0) if file.uid or file.gid else None
         mode = 0o644 if file.mode is None else file.mode & 0o7777 | stat.S_IWUSR
         return Status(stat.S_IFREG | mode, len(file.content), owner)
+
+    def read_access(self, path: str) -> FileAccess | None:
+        """Return a file's owner and mode; None: it is absent, or came without a mode."""
+        file = self.files.get(posixpath.normpath(path))
+        if file is None or file.mode is None:
+            return None
+        is_chosen = file.uid is not None and not is_public(file.mode)  # never so in git
+        return FileAccess(file.mode, file.uid or 0, file.gid or 0, is_chosen)
 
     def list_names(self, path: str) -> list[str]:
         """Return the names in a directory."""

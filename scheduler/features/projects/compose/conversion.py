@@ -11,6 +11,7 @@ from dray.compose import Loaded, Position, Problem, Rejected, SecretResolver, lo
 from dray.compose.parse.tree import mark_at
 from dray.compose.stored_secrets import list_other_refusals
 from dray.compose.types import KeyPath
+from dray.deploy.file_owners import apply_file_access, list_source_paths
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.source import build_source
 from dray.deploy.submission import describe_files
@@ -81,6 +82,8 @@ def convert_bundle(
             context={"field": "project"},
         )
     deployed = get_deployed(loaded.project.name)
+    project, access = apply_file_access(loaded.project, loaded.config, deployed, files.read_access)
+    loaded = dataclasses.replace(loaded, project=project)
     sources = BundleSources(loaded, files, directory, deployed)
     mounted = read_mounted_files(loaded.project, sources.sources, sources.read_files)
     ranges = find_docker_ranges(loaded.project, mounted)
@@ -92,14 +95,15 @@ def convert_bundle(
         for build in loaded.builds
     )
     resolved = dataclasses.replace(resolved, ignored=(*unbuilt, *resolved.ignored))
-    facts = describe_files(resolved, notices, clean=_clean_text)
+    facts = describe_files(resolved, (*notices, *access), clean=_clean_text)
+    follows_deployed = sources.binds or loaded.builds or list_source_paths(project, loaded.config)
     submission = Submission(
         build_source(request, files),
         dataclasses.replace(facts, notices=facts.notices[:_NOTICES_MAX]),
         ImageRequest(bundle.pull, pull_timeout_s=_PULL_TIMEOUT_S),
         ranges,
         # These follow the deployed project, so they hold only until the next release.
-        read=ReadRelease() if sources.binds or loaded.builds else None,
+        read=ReadRelease() if follows_deployed else None,
         accepts_other_source=True,
         force_recreate=bundle.force_replace,
     )

@@ -32,8 +32,6 @@ def list_notices(loaded, deployed, environment):
         ({}, "x", "{", None),
         (SCALED, "server-template w 3 web:80", "", "tasks.web"),
         (SCALED, "server-template web 3 tasks.web:80", "", None),
-        ({"configs": [{"source": "c"}]}, "x", "", "executable"),
-        ({"configs": [{"source": "c", "mode": "0555"}]}, "x", "", None),
         (SCALED, "__meta_docker_container_label_com_docker_compose_service", "", "dray.service"),
         ({"command": ["label=com.docker.compose.project"]}, "x", "", "dray.project"),
         ({"container_name": "a", "scale": 2}, "x", "", "container_name"),
@@ -45,13 +43,12 @@ def test_differences_from_compose_warn_only_for_services_not_yet_deployed(
 ):
     """Each has a remedy that silences it, and none is repeated for a deployed service."""
     (tmp_path / "config.json").write_text(docker)
-    (tmp_path / "script").touch(0o755)
     services = {"web": {"image": "x", **service}}
     converted = project_of(
         {"name": "shop", "services": services, "configs": {"c": {"content": content}}},
         contents={("configs", "c"): content.encode()},
     )
-    loaded = Loaded(converted.project, {"configs": {"c": {"file": str(tmp_path / "script")}}})
+    loaded = Loaded(converted.project, {})
     environment = {"DOCKER_CONFIG": str(tmp_path)}
     warnings = list_notices(loaded, (), environment)
     assert len(warnings) == bool(expected)
