@@ -173,6 +173,11 @@ def check_service_name(name: str) -> str:
     )
 
 
+def format_default_hostname(service: str, slot: int) -> str:
+    """Return the host name of a slot's containers, unless their service sets one."""
+    return f"{dns_label(service)}-{slot}"[-63:].lstrip("-")
+
+
 def dns_label(name: str) -> str:
     """Return the DNS label that stands for `name`.
 

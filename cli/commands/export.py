@@ -1,8 +1,8 @@
 """Prepare a project's directory for Docker Compose, on a host that has left its cluster.
 
 It copies the volumes of local paths such as ./data back to those paths, and writes an override file
-that mounts the anonymous volumes. It deletes nothing: what was at a path becomes
-PATH.before-export.
+with the anonymous volumes, the host names, and the secrets that `dray leave --force` has saved. It
+deletes no data: what was at a path becomes PATH.before-export.
 """
 
 from __future__ import annotations

@@ -71,7 +71,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         raise FailedPrecondition("this computer is not a node", hint=_PURPOSE)
     from dray.host.clone_guard import find_original_node_address
     from dray.host.export.record import record_returned_files
-    from dray.host.leaving import existing_dray_paths
+    from dray.host.leaving import existing_dray_paths, is_removal_approved
     from dray.node.commands import cleanup
     from dray.utils.environment_file import read_environment_file
 
@@ -104,6 +104,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         require_confirmation(args, context, question)
     can_ask = bool(node.node_id) and not (original or is_unreachable)
     facts = _record_volumes(context, layout, node, can_ask=can_ask)
+    is_given_up = original or args.volumes or is_removal_approved(layout)
+    if args.force and node.node_id and not is_given_up:
+        _save_belongings(context, layout, node)
     result = asyncio.run(leaving.leave())
     volumes = asyncio.run(_list_left_volumes(node)) if result.volumes_kept else []
     _print_cleanup_result(context, result, volumes, facts)
@@ -219,6 +222,34 @@ def _record_volumes(
         add_retired_paths(record, node.data_dir)
     write_record(layout, record)
     return facts
+
+
+def _save_belongings(context: Context, layout: HostLayout, node: NodeInstallation) -> None:
+    """Save the secrets and host names without which the data that stays here is of no use."""
+    import asyncio
+
+    from dray.host.export.record import read_record, write_record
+    from dray.host.export.saving import read_belongings
+    from dray.host.export.secret_files import locate_secrets, save_secret_files
+
+    found, record = asyncio.run(read_belongings(layout, node)), read_record(layout)
+    for warning in found.warnings:
+        context.warn(f"warning: {warning}")
+    # A retry may find only containers, whose values can be older than those of the store.
+    kept = record.saved_secrets if found.warnings else ()
+    save_secret_files(layout, {n: file for n, file in found.secrets.items() if n not in kept})
+    record.node_id, record.saved_secrets = (
+        node.node_id,
+        sorted({*record.saved_secrets, *found.secrets}),
+    )
+    for project, hostnames in found.hostnames.items():
+        record.hostnames.setdefault(project, {}).update(hostnames)
+    write_record(layout, record)
+    if record.saved_secrets:
+        context.warn(
+            f"saved secrets for `dray export compose` in {locate_secrets(layout)}, which only root "
+            "can read; delete it unless Compose is to run these projects here"
+        )
 
 
 def _remove_firewall_rules() -> None:

@@ -1,4 +1,4 @@
-"""Decides how the volumes on a former node reach the mounts of a Compose project. Pure."""
+"""Decides how a Compose project finds its data on a former node. Pure."""
 
 from __future__ import annotations
 
@@ -13,8 +13,18 @@ from dray.cluster.directories import (
     make_directory_key,
     make_directory_volume_name,
 )
+from dray.cluster.docker_sockets import reaches_docker
 from dray.compose.mounts.mount_plan import has_config_file_name
-from dray.model import Mount, MountKind, ProjectSpec, ServiceSpec, is_in_engine
+from dray.model import (
+    Mount,
+    MountKind,
+    NetworkMode,
+    ProjectSpec,
+    ServiceSpec,
+    is_everywhere,
+    is_in_engine,
+)
+from dray.names import format_default_hostname
 
 _REPLICA_ENDING: Final = ".replica"  # `dray leave` adds it to the name and the key of a replica
 
@@ -76,7 +86,7 @@ class ExportPlan:
     Attributes:
         paths: The volumes of local paths, by absolute path.
         read_only_paths: Those of them that no service writes to.
-        override: A Compose file for the volumes that Compose would not find by their names.
+        override: A Compose file with the volumes, secrets and host names that the others lack.
         notes: One line for each mount that needs no copy.
         problems: One line for each mount whose current data may not be on this host.
     """
@@ -86,6 +96,11 @@ class ExportPlan:
     override: dict[str, Any] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
+
+    def get_service_override(self, service: str) -> dict[str, Any]:
+        """Return a service's part of `override`, to add to it."""
+        entry: dict[str, Any] = self.override.setdefault("services", {}).setdefault(service, {})
+        return entry
 
 
 def plan_export(
@@ -127,6 +142,44 @@ def plan_export(
         for source, volume in sorted(unused.items())
     )
     return plan
+
+
+def add_hostnames(
+    plan: ExportPlan, project: ProjectSpec, declared: Collection[str], recorded: Mapping[str, str]
+) -> None:
+    """Keep the host names of the services with data: RabbitMQ, for one, stores it under that name.
+
+    Args:
+        declared: The services of the Compose files.
+        recorded: The names that differ from the default, by service.
+    """
+    owners = set()
+    for service in project.services:
+        task, override = service.task, plan.override.get("services", {}).get(service.name, {})
+        if "volumes" in override or any(map(_may_have_data, task.container.mounts)):
+            is_guest = task.network_mode is NetworkMode.SERVICE  # it has the other's name
+            owners.add(task.network_mode_target if is_guest else service.name)
+    for service in project.services:
+        name, container = service.name, service.task.container
+        has_own_name = service.task.network_mode in (NetworkMode.CLUSTER, NetworkMode.NONE)
+        has_own_name &= container.security.uts_mode != "host"
+        # Compose does not expand a placeholder. With Docker's socket, the name is the id.
+        is_open = (
+            "{{" in container.hostname if container.hostname else not reaches_docker(container)
+        )
+        if not (name in owners and name in declared and has_own_name and is_open):
+            continue
+        if service.mode.replicas > 1:
+            plan.notes.append(f"warning: {name}: Compose cannot give replicas their host names")
+        elif name in recorded or not container.hostname:
+            hostname = recorded.get(name) or format_default_hostname(name, 1)
+            plan.get_service_override(name)["hostname"] = hostname
+            plan.notes.append(f"{name}: keeps its host name {hostname}")
+
+
+def _may_have_data(mount: Mount) -> bool:
+    is_path = mount.kind is MountKind.BIND and not is_everywhere(posixpath.normpath(mount.source))
+    return not mount.read_only and (is_path or mount.kind is MountKind.VOLUME)
 
 
 def _add_named_volumes(
@@ -206,7 +259,6 @@ def _add_anonymous_volumes(
             continue
         name = unused.pop(source).name
         mount = {"type": "volume", "source": name, "target": target.replace("$", "$$")}
-        services = plan.override.setdefault("services", {})
-        services.setdefault(service.name, {"volumes": []})["volumes"].append(mount)
+        plan.get_service_override(service.name).setdefault("volumes", []).append(mount)
         plan.override.setdefault("volumes", {})[name] = {"name": name, "external": True}
         plan.notes.append(f"{source}: Compose uses the volume {name}")

@@ -31,7 +31,7 @@ async def export_path(volume: LeftVolume, place: Path, kept: Collection[Path]) -
     try:
         await copy_directory(volume.directory, str(staging))
         copy = staging / Path(volume.data_path).relative_to(volume.directory)
-        aside = await asyncio.to_thread(_find_aside_path, base)
+        aside = await asyncio.to_thread(find_aside_path, base)
         inside = [path for path in (*kept, staging, aside) if place in path.parents]
         await asyncio.to_thread(_swap, copy, place, aside, inside)
     finally:
@@ -40,7 +40,7 @@ async def export_path(volume: LeftVolume, place: Path, kept: Collection[Path]) -
     return aside if await asyncio.to_thread(strict_path.lexists, aside) else None
 
 
-def _find_aside_path(path: Path) -> Path:
+def find_aside_path(path: Path) -> Path:
     """Return an unused name beside a path; blocks."""
     endings = itertools.chain([""], (f"-{number}" for number in itertools.count(2)))
     candidates = (Path(f"{path}.before-export{ending}") for ending in endings)

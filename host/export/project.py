@@ -14,9 +14,10 @@ from dray.cluster.directories import RETIRED_NOTE
 from dray.compose import Loaded
 from dray.deploy.files import DEFAULT_FILE_NAMES
 from dray.errors import FailedPrecondition
-from dray.host.export.core import ExportPlan, LeftVolume, plan_export
+from dray.host.export.core import ExportPlan, LeftVolume, add_hostnames, plan_export
 from dray.host.export.paths import export_path
 from dray.host.export.record import read_record, write_record
+from dray.host.export.secret_files import add_secrets, locate_secrets
 from dray.host.layout import HostLayout
 from dray.model import Mount
 from dray.node.runtime.core.volumes import (
@@ -73,7 +74,7 @@ async def export_project(
     *,
     is_forced: bool,
 ) -> list[str]:
-    """Export a project's volumes, and return the Compose files to start it with.
+    """Export a project's data, and return the Compose files to start it with.
 
     Raises:
         FailedPrecondition: Data is missing or in use; nothing has changed.
@@ -86,6 +87,11 @@ async def export_project(
         await list_left_volumes(runtime, (LABEL_VOLUME_PROJECT, project.name)),
         existing_names=[v.name for v in project.volumes if await runtime.volume_exists(v.name)],
         nodes_by_source=record.current_nodes.get(project.name, {}),
+    )
+    declared, saved = checkout.loaded.declared_services, frozenset(record.saved_secrets)
+    add_hostnames(plan, project, declared, record.hostnames.get(project.name, {}))
+    duplicates = await asyncio.to_thread(
+        add_secrets, plan, checkout.loaded, locate_secrets(layout), saved
     )
     if plan.problems and not is_forced:
         raise FailedPrecondition(
@@ -109,7 +115,9 @@ async def export_project(
     files = list(checkout.compose_files)
     if plan.override:
         files.append(await asyncio.to_thread(_write_override, checkout, plan.override))
-        report(f"wrote {files[-1]}, which names volumes for Compose; keep it")
+        report(f"wrote {files[-1]}, which Compose needs to find the data; keep it")
+    for path in duplicates:  # or a later export would undo a change of the project's own file
+        await asyncio.to_thread(path.unlink, missing_ok=True)
     return list(dict.fromkeys(files))
 
 

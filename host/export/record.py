@@ -19,19 +19,23 @@ from dray.utils.atomic_files import write_file
 
 @dataclass(slots=True)
 class DepartureRecord:
-    """The state of the volumes of the last node on this host.
+    """The state of the projects of the last node on this host.
 
     Attributes:
         current_nodes: The other nodes that had the current data, by project and source.
         exported_paths: Where the data of a volume was put, by its name. Compose may have written
             there since, so it is not put there again.
         bind_paths: The paths of this host that services wrote to without a volume.
+        hostnames: The containers' host names that are not the default, by project and service.
+        saved_secrets: The names of the secrets' files that this node has left.
     """
 
     node_id: str = ""
     current_nodes: dict[str, dict[str, str]] = field(default_factory=dict)
     exported_paths: dict[str, str] = field(default_factory=dict)
     bind_paths: list[str] = field(default_factory=list)
+    hostnames: dict[str, dict[str, str]] = field(default_factory=dict)
+    saved_secrets: list[str] = field(default_factory=list)
 
 
 def read_record(layout: HostLayout) -> DepartureRecord:
@@ -39,16 +43,17 @@ def read_record(layout: HostLayout) -> DepartureRecord:
     path = _locate_record(layout)
     try:
         stored = json.loads(path.read_bytes())
-        return DepartureRecord(*(stored[item.name] for item in fields(DepartureRecord)))
+        names = {item.name for item in fields(DepartureRecord)}
+        return DepartureRecord(**{name: stored[name] for name in names & stored.keys()})
     except FileNotFoundError:
         return DepartureRecord()
-    except (ValueError, KeyError, TypeError) as error:
+    except (ValueError, AttributeError) as error:
         raise FailedPrecondition(f"{path} is damaged", hint="delete it") from error
 
 
 def write_record(layout: HostLayout, record: DepartureRecord) -> None:
     """Store the record; an empty one leaves no file on the host. Blocks."""
-    if record.current_nodes or record.exported_paths or record.bind_paths:
+    if record != DepartureRecord(record.node_id):
         write_file(_locate_record(layout), json.dumps(asdict(record)).encode())
     else:
         _locate_record(layout).unlink(missing_ok=True)

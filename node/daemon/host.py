@@ -37,6 +37,7 @@ from dray.node.session.reports import StatusReporter
 from dray.node.session.stream import Session, SessionDependencies, SessionSettings
 from dray.node.settings import NodeSettings
 from dray.node.system.faults import FaultRegistry
+from dray.node.volumes.directories import fetch_userns_offset
 from dray.node.volumes.journals.keeper import JournalKeeper
 from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.local.mirrors import Mirrors
@@ -101,7 +102,11 @@ def make_agent(
 ) -> Agent:
     """Build the agent; one that only joins does without the optional parts."""
     settings = host.settings
-    contents = ContentFileStore(source, settings.data_dir, settings.run_dir / identity.node_id)
+    run_dir, offset = (
+        settings.run_dir / identity.node_id,
+        partial(fetch_userns_offset, host.runtime),
+    )
+    contents = ContentFileStore(source, settings.data_dir, run_dir, offset)
     parts = AgentDependencies(
         host.disk,
         host.runtime,

@@ -13,8 +13,8 @@ class ContainerSetup:
     """A container's effective configuration, which includes the defaults of its image.
 
     Attributes:
-        spec: Its image, user, command, mounts, and the variables that configure a database's
-            files; all volumes have Docker's names.
+        spec: Its image, user, host name, command, mounts, and the variables that configure a
+            database's files; all volumes have Docker's names.
         is_running: It runs, is paused, or is being restarted.
         project: Its project in dray or Compose, or its Swarm stack; empty: none.
         service: Its service there.

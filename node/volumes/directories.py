@@ -5,10 +5,14 @@ from __future__ import annotations
 import os
 import re
 import secrets
+from typing import TYPE_CHECKING
 
 from dray.errors import FailedPrecondition, NotFound
 from dray.node.core.mountinfo import parse_mountinfo
 from dray.utils import strict_path
+
+if TYPE_CHECKING:
+    from dray.node.runtime.interface import Runtime
 
 
 def resolve_volume_directory(volume: str, mountpoint: str, *, allows_disks: bool = False) -> str:
@@ -119,6 +123,11 @@ def parse_userns_offset(mountpoint: str) -> tuple[int, int]:
     """Return root's user and group in containers; `userns-remap` puts them in the engine's path."""
     match = re.search(r"/(\d{4,})\.(\d{4,})/volumes/[^/]+/_data$", mountpoint)
     return (int(match[1]), int(match[2])) if match else (0, 0)
+
+
+async def fetch_userns_offset(runtime: Runtime) -> tuple[int, int]:
+    """Return root's user and group in the engine's containers."""
+    return parse_userns_offset(f"{(await runtime.info()).data_root}/volumes/any/_data")
 
 
 def _read_mount_points() -> list[str]:

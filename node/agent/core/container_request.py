@@ -32,7 +32,7 @@ from dray.model import (
     TaskTemplate,
     string_map,
 )
-from dray.names import ClusterId, TaskId, dns_label, job_of_run
+from dray.names import ClusterId, TaskId, dns_label, format_default_hostname, job_of_run
 from dray.node.agent.core.oom_scores import choose_oom_score
 from dray.node.runtime.interface import (
     ContainerIdentity,
@@ -193,7 +193,7 @@ def build_container_request(
     shares_hostname = network.name.startswith(("container:", "host")) or security.uts_mode == "host"
     # Programs ask Docker for their own container by their host name: it stays the engine's, the id.
     keeps_id = reaches_docker(template.container)
-    default_hostname = f"{dns_label(slot.service)}-{slot.slot}"[-63:].lstrip("-")
+    default_hostname = format_default_hostname(slot.service, slot.slot)
     hostname = work.project_parts.get_imported_hostname(slot.service, slot.slot) or default_hostname
     labels = (
         _build_swarm_labels(work) | _build_compose_labels(work) | dict(template.container.labels)
@@ -349,6 +349,7 @@ class ContentFileRequest:
 
     content: ContentRef
     mount: FileMount
+    has_host_users: bool = False  # `userns_mode: host`
 
 
 def list_file_requests(work: AttemptSpec) -> tuple[ContentFileRequest, ...] | Refused:
@@ -369,7 +370,7 @@ def list_file_requests(work: AttemptSpec) -> tuple[ContentFileRequest, ...] | Re
                     RefusalKind.MOUNT_MISSING,
                     f"the {what} {mount.source} does not exist in the cluster",
                 )
-            requests.append(ContentFileRequest(ref, mount))
+            requests.append(ContentFileRequest(ref, mount, bool(container.security.userns_mode)))
     return tuple(requests)
 
 

@@ -12,11 +12,12 @@ import contextlib
 import hashlib
 import os
 import shutil
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
+from dray.cluster.directories import is_public
 from dray.convert import CONTENT_BYTES_MAX
 from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.images import registry_of
@@ -66,15 +67,23 @@ class ContentSource(Protocol):
 class ContentFileStore:
     """The files of the node's tasks."""
 
-    def __init__(self, source: ContentSource, data_dir: Path, run_dir: Path) -> None:
+    def __init__(
+        self,
+        source: ContentSource,
+        data_dir: Path,
+        run_dir: Path,
+        fetch_userns_offset: Callable[[], Awaitable[tuple[int, int]]] | None = None,
+    ) -> None:
         """Set the directories; nothing is written yet.
 
         Args:
             source: Fetches content.
             data_dir: For configs; on disk.
             run_dir: For secrets; on tmpfs.
+            fetch_userns_offset: Returns the user and group that are root in containers.
         """
         self._source = source
+        self._fetch_userns_offset = fetch_userns_offset
         self._directory_by_kind = {
             ContentKind.CONFIG: data_dir / "configs",
             ContentKind.SECRET: run_dir / "secrets",
@@ -109,11 +118,17 @@ class ContentFileStore:
                     return content
                 kind, data = content
                 path = paths[kind]
-                refused = await asyncio.to_thread(_write_content_file, path, data, request)
+                offset = await self._find_owner_offset(request)
+                refused = await asyncio.to_thread(_write_content_file, path, data, request, offset)
                 if refused is not None:
                     return refused
             bindings.append((str(path), request.mount.target))
         return tuple(bindings)
+
+    async def _find_owner_offset(self, request: ContentFileRequest) -> tuple[int, int]:
+        if not self._fetch_userns_offset or request.has_host_users or is_public(request.mount.mode):
+            return 0, 0
+        return await self._fetch_userns_offset()
 
     async def _render_content(
         self,
@@ -246,6 +261,17 @@ class ContentFileStore:
                         shutil.rmtree(directory / name, ignore_errors=True)
 
 
+def is_written_secret(path: Path, run_dir: Path) -> bool:
+    """Return whether a mount's source is a task's secret, and has its content; blocks."""
+    return run_dir in path.parents and _digest_path(path).exists()
+
+
+def shift_owner(owner: tuple[int, int], offset: tuple[int, int]) -> tuple[int, int]:
+    """Return the host's ids under `userns-remap`; a file of the server may have such already."""
+    uid, gid = (n + root if n < root else n for n, root in zip(owner, offset, strict=True))
+    return uid, gid
+
+
 def _read_secret_files(directory: Path) -> list[str]:
     with contextlib.suppress(OSError):  # the task is being removed
         paths = (path for path in directory.iterdir() if path.name.isdigit())
@@ -283,7 +309,9 @@ def _find_current_file(paths: Iterable[Path], request: ContentFileRequest) -> Pa
     return None
 
 
-def _write_content_file(path: Path, content: bytes, request: ContentFileRequest) -> Refused | None:
+def _write_content_file(
+    path: Path, content: bytes, request: ContentFileRequest, offset: tuple[int, int]
+) -> Refused | None:
     """Write a file with its owner and mode, then its digest beside it, which marks it complete."""
     mount = request.mount
     try:
@@ -301,7 +329,7 @@ def _write_content_file(path: Path, content: bytes, request: ContentFileRequest)
         descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_EXCL | os.O_CLOEXEC, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             file.write(content)
-            os.fchown(descriptor, *owner)
+            os.fchown(descriptor, *shift_owner(owner, offset))
             os.fchmod(descriptor, mount.mode)
         _digest_path(path).write_bytes(request.content.digest)
     except OSError as error:

@@ -9,11 +9,17 @@ import sys
 import pytest
 
 from dray.errors import InvalidRequest, NotFound
-from dray.model import ContentKind, ProjectSpec, SecretSpec
+from dray.host.export.saving import Belongings, add_stored
+from dray.model import ContentKind, ProjectSpec, SecretSpec, ServiceKey
 from dray.scheduler.commands.contents import ProjectContentStore
-from dray.views import ChangeKind
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import node_key
+from dray.scheduler.store.interface import Put, Txn
+from dray.utils.atomic_files import write_file
+from dray.views import ChangeKind, ProjectFile
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster
+from tests.support.builders import a_node
 
 COMPOSE = """
 name: shop
@@ -224,3 +230,46 @@ async def test_an_empty_variable_does_not_replace_a_stored_value():
         with pytest.raises(InvalidRequest, match="the variable PASSWORD is empty"):
             await client.apply_compose(files, variables={"PASSWORD": ""})
         assert await read_password(made) == b"hunter2"
+
+
+def get_mode(made):
+    """Return the mode with which the service mounts its secret."""
+    web = made.first.mirror.snapshot.services[ServiceKey("shop", "web")]
+    return web.spec.task.container.secrets[0].mode
+
+
+@pytest.mark.slow
+async def test_a_private_file_stays_private_through_every_later_deployment(checkout):
+    """Neither a checkout without the file, nor files as git has them, nor a new value opens it."""
+    await asyncio.to_thread(write_file, checkout / "password.txt", b"hunter2", 0o600)
+    async with cluster() as made, made.client() as client:
+        assert (await run_command(made, "up", "-d"))[0] == 0
+        assert get_mode(made) == 0o400
+        await asyncio.to_thread((checkout / "password.txt").unlink)
+        assert (await run_command(made, "up", "-d"))[0] == 0
+        files = [
+            ProjectFile("compose.yaml", COMPOSE.encode()),
+            ProjectFile("password.txt", b"hunter3", 0o444, 0, 0),
+        ]
+        await client.apply_compose(files)
+        await client.set_secret("shop", "password", b"hunter4")
+        assert (get_mode(made), await read_password(made)) == (0o400, b"hunter4")
+
+
+async def test_a_leaving_manager_reads_other_hosts_secrets_only_if_it_is_the_last(checkout):
+    """They are deleted with it. Each is read as its service mounts it."""
+    await asyncio.to_thread(write_file, checkout / "password.txt", b"hunter2", 0o600)
+    async with cluster() as made, made.client() as client:
+        assert (await run_command(made, "up", "-d"))[0] == 0
+        await client.set_secret("shop", "spare", b"unused")
+        environment, manager = made.first.environment, a_node(1, is_manager=True)
+        await environment.store.commit(Txn((), (Put(node_key(manager.node_id), encode(manager)),)))
+
+        async def read(leaving_id, *projects):
+            found = Belongings(set(projects))
+            await add_stored(found, environment.store, environment.sealer, leaving_id, (0, 0))
+            return {name: (file.content, file.mode) for name, file in found.secrets.items()}
+
+        expected = {"shop/web@password": (b"hunter2", 0o400), "shop/@spare": (b"unused", 0o444)}
+        assert await read(manager.node_id) == await read("other", "shop") == expected
+        assert await read("other") == {}

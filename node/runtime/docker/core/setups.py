@@ -27,6 +27,7 @@ def parse_setup(details: EngineJson) -> ContainerSetup:
     spec = ContainerSpec(
         ImageOptions(config.get("Image") or ""),
         user=config.get("User") or "",
+        hostname=config.get("Hostname") or None,
         entrypoint=tuple(config.get("Entrypoint") or ()),
         command=tuple(config.get("Cmd") or ()),
         environment=tuple(
