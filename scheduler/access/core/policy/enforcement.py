@@ -181,7 +181,8 @@ class TenantPolicy:
                 continue
             yield from find_needs(policy, self._project, policy.compose_path)
             yield from self._find_entry_needs(path)
-            for key in self._snapshot.services if policy.hooks or policy.verify else ():
+            enters_containers = policy.hooks or policy.has_verify_schedule
+            for key in self._snapshot.services if enters_containers else ():
                 specs = self._list_live_specs(key) if key.project == self._project else []
                 if policy.select_runners(specs):  # a task of any revision may run the hook
                     for spec in specs:

@@ -95,8 +95,10 @@ class VolumeBackupHandlers(VolumeHandlers):
             preferred = volume.pin.node_id if volume and volume.pin else None
             nodes = self._operations.repositories.rank_nodes(target.spec.url, preferred)
             items = await self._operations.list_project_snapshots(target, project, nodes)
+            damaged_ids = frozenset(target.damaged_backup_ids)
             listed = (
-                catalog.describe_snapshot(item, target.name, snapshot.cluster) for item in items
+                catalog.describe_snapshot(item, target.name, snapshot.cluster, damaged_ids)
+                for item in items
             )
             backups = [item for item in listed if volume is None or item.volume == volume.label]
             for first in range(0, len(backups), PAGE_ITEMS_MAX):
@@ -175,7 +177,8 @@ class VolumeBackupHandlers(VolumeHandlers):
         selection = from_proto(request.selection, BackupSelection, name="selection")
         target = self._find_target(source, selection.target)
         snapshots = await self._operations.list_project_snapshots(target, source_project, [node])
-        chosen = catalog.select_backup(snapshots, source, selection, snapshot.cluster)
+        damaged_ids = frozenset(target.damaged_backup_ids)
+        chosen = catalog.select_backup(snapshots, source, selection, snapshot.cluster, damaged_ids)
         intent = VolumeOperation(
             kind=Kind.RESTORE,
             node_id=node.node_id,
@@ -186,7 +189,7 @@ class VolumeBackupHandlers(VolumeHandlers):
         )
         pin = volume.pin
         plan = RestoreVolumeResponse(
-            backup=catalog.describe_snapshot(chosen, target.name, snapshot.cluster),
+            backup=catalog.describe_snapshot(chosen, target.name, snapshot.cluster, damaged_ids),
             node=node.name,
             previous_node=pinned_node_name(snapshot, pin) if pin else "",
             is_previous_node_lost=pin is not None and is_node_lost(snapshot, nodes, pin.node_id),

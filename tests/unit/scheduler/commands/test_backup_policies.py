@@ -54,7 +54,7 @@ def test_a_changed_policy_is_stored_in_normal_form_and_replaces_no_task(shop):
         (replace(DATA, keep=0), "volumes.data.x-dray.backup.keep"),
         (replace(DATA, schedule=""), "volumes.data.x-dray.backup.schedule"),
         (replace(DATA, timezone="Mars/Base"), "volumes.data.x-dray.backup.schedule"),
-        (replace(DATA, verify="never"), "volumes.data.x-dray.backup.verify"),
+        (replace(DATA, verify="sometimes"), "volumes.data.x-dray.backup.verify"),
         (replace(DATA, service="web"), "volumes.data.x-dray.backup.service"),
         (replace(DATA, volume="other"), "volumes.other.x-dray.backup"),
         (replace(BIND, volume="/srv/other"), "x-dray.backup[/srv/other]"),
