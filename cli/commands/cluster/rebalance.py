@@ -87,7 +87,9 @@ def _show_plan(args: argparse.Namespace, context: Context, goal: RebalanceGoal) 
     context.print_result(PlanView(reply.moves))
     if context.is_table:
         freed = ", ".join(reply.freed_nodes)
-        print(f"{len(reply.moves)} moves" + (f"; empties {freed}" if freed else ""))
+        print(
+            f"{len(reply.moves)} moves" + (f"; empties {freed}" if freed else ""), file=context.out
+        )
     for warning in context.call(lambda client: list_rebalance_warnings(client, reply.moves)):
         context.warn(f"warning: {warning}")
     return ExitCode.CONVERGED

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
+import re
 import secrets
 from dataclasses import replace
 from typing import NamedTuple
 from urllib.parse import urlencode
 
+from starlette.routing import WebSocketRoute
+
 from dray.access.identity import IdentityKind
 from dray.access.token import Token
 from dray.cli.web.cluster_login import ClusterGate
+from dray.cli.web.panels import LOADER_BY_PANEL
+from dray.cli.web.parameters import parse_change
 from dray.cli.web.serving import create_guarded_app
 from dray.client import Client
 from dray.cluster.ingress import IMAGE, Acme, proxy_project
@@ -22,6 +28,12 @@ from tests.contract.client.rig import PATIENT, cluster
 from tests.contract.client.task_callers import shown_by
 
 HOST = "dray.example.com"
+ACTIONS = re.findall(r'case "(\w+)"', inspect.getsource(parse_change))
+NAMES_BY_PATH = {
+    "/api/panels/{name}": LOADER_BY_PANEL,
+    "/api/preview/{name}": ACTIONS,
+    "/api/apply/{name}": ACTIONS,
+}
 
 
 class Reply(NamedTuple):
@@ -87,6 +99,18 @@ class Server:
         status = (await self.request("GET", "/api/session", token)).status
         assert status in (204, 401)
         return status == 204
+
+
+def list_requests(server):
+    """Return a method and a path for everything that the application serves; the logout last."""
+    requests = [
+        (method, route.path.format(name=name))
+        for route in server.app.routes
+        for method in (["WS"] if isinstance(route, WebSocketRoute) else route.methods - {"HEAD"})
+        for name in (NAMES_BY_PATH[route.path] if route.param_convertors else [""])
+    ]
+    assert {("POST", "/api/apply/revert"), ("WS", "/api/shell")} <= set(requests)
+    return sorted(requests, key=lambda request: request[1] == "/api/logout")
 
 
 async def settle(made):

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 from dataclasses import replace
 
 import pytest
-from starlette.routing import WebSocketRoute
 
-from dray.cli.web.panels import LOADER_BY_PANEL
-from dray.cli.web.parameters import parse_change
 from dray.cli.web.permissions import RPC_BY_ACTION
 from dray.model import VolumeSpec
 from dray.scheduler.application.rpc import Rpc
@@ -19,31 +15,19 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.scheduler.store.interface import Put
 from dray.views import BackupTargetSpec, Role
-from tests.contract.client.in_process_dashboard import HOST, add_user, serve_dashboard
+from tests.contract.client.in_process_dashboard import (
+    ACTIONS,
+    HOST,
+    add_user,
+    list_requests,
+    serve_dashboard,
+)
 from tests.contract.client.raw_calls import RPCS
 from tests.contract.client.rig import project_of, with_nodes
 from tests.support.builders import a_service
 
 QUERY = "project=shop&service=web&revision=1&replicas=2&node=n1&volume=data&backup=1&seconds=60"
-ACTIONS = re.findall(r'case "(\w+)"', inspect.getsource(parse_change))
-NAMES_BY_PATH = {
-    "/api/panels/{name}": LOADER_BY_PANEL,
-    "/api/preview/{name}": ACTIONS,
-    "/api/apply/{name}": ACTIONS,
-}
 OPERATOR_ACTIONS = ("drain", "activate", "silence", "unsilence")
-
-
-def list_requests(server):
-    """Return a method and a path for everything that the application serves; the logout last."""
-    requests = [
-        (method, route.path.format(name=name))
-        for route in server.app.routes
-        for method in (["WS"] if isinstance(route, WebSocketRoute) else route.methods - {"HEAD"})
-        for name in (NAMES_BY_PATH[route.path] if route.param_convertors else [""])
-    ]
-    assert {("POST", "/api/apply/revert"), ("WS", "/api/shell")} <= set(requests)
-    return sorted(requests, key=lambda request: request[1] == "/api/logout")
 
 
 @pytest.fixture

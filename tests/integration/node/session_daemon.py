@@ -21,6 +21,7 @@ from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.null_adapters import NullDiscovery, SingleDockerNetwork
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.certificate.files import CertificateStore
+from dray.node.features.containers.feature import _serve_logs
 from dray.node.features.images.feature import declare_images
 from dray.node.features.monitoring.feature import _serve_usage
 from dray.node.features.volumes.feature import _serve_copy_to
@@ -31,7 +32,6 @@ from dray.node.session.stream import Session, SessionDependencies, SessionSettin
 from dray.node.system.faults import FaultRegistry
 from dray.node.transfer.transport import Transport
 from tests.support.builders import CLUSTER_ID
-from tests.support.clusters.node_agent import Contents
 from tests.support.fakes.engine import FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
 
@@ -78,7 +78,8 @@ async def daemon(
     config = await asyncio.to_thread(disk.read_config)
     runtime, faults = FakeRuntime(engine), FaultRegistry(clock, log)
     discovery = discovery or NullDiscovery()
-    contents = ContentFileStore(Contents(), folder, folder / "run")
+    leader = SimpleNamespace(fetch=lambda project, ref: session.fetch(project, ref))
+    contents = ContentFileStore(leader, folder, folder / "run")
     agent = Agent(
         AgentSettings(identity.node_id, "n1", "127.0.0.1"),
         AgentDependencies(disk, runtime, SingleDockerNetwork(), discovery, contents, clock, log),
@@ -97,6 +98,7 @@ async def daemon(
     monitor = SimpleNamespace(usage_recorder=UsageRecorder())
     node = SimpleNamespace(agent=agent, runtime=runtime, host_monitor=monitor)
     handlers = {**declare_images().relays, "copy_to": _serve_copy_to, "usage": _serve_usage}
+    handlers["logs"] = _serve_logs
     relays.handlers = {purpose: partial(serve, node) for purpose, serve in handlers.items()}
     parts = SessionDependencies(
         disk,
