@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from dray.cli.workflows.compose.connection import Connection
     from dray.client import Client
     from dray.deploy.run_deployment import RunDeployment
+    from dray.views import ApplyProjectResponse
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +139,12 @@ def _deploy_dependencies(
         is_tied_here = connection.call(partial(deployment.override, overrides=overrides))
     connection.call(deployment.prepare)
     is_tied_here = is_tied_here or connection.call(deployment.tie_to_own_paths)
-    while isinstance(response := connection.call(deployment.apply), ClientStep):
+
+    async def apply(client: Client) -> ApplyProjectResponse | ClientStep:
+        client.with_values = True  # the result has the spec that is sent to run
+        return await deployment.apply(client)
+
+    while isinstance(response := connection.call(apply), ClientStep):
         connection.disconnect()
         deployment.build_images()
     spec, changes = deployment.result.run, response.services

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import asdict, replace
 
 import pytest
@@ -14,7 +15,7 @@ from dray.cluster.confidential import CONFIDENTIAL_FIELDS, hide_confidential
 from dray.cluster.docker_sockets import access_of
 from dray.convert import from_proto, to_proto
 from dray.errors import InvalidRequest
-from dray.model import ProjectSpec
+from dray.model import EnvVar, ProjectSpec
 from dray.scheduler.access.core.permissions import Caller
 from dray.scheduler.api.confidential import hide_values, refuse_hidden_values
 from dray.scheduler.application.rpc import AuthorizedCall
@@ -178,3 +179,20 @@ async def test_diff_prints_values_only_with_show_values(chosen):
             _, out, _ = await run_command(made, "diff", "shop/web", "--format", chosen, *flags)
             assert "environment.PAYMENTS_SK" in out
             assert ("hunter" in out) is bool(flags)
+
+
+async def test_a_run_from_files_has_its_values(tmp_path, monkeypatch):
+    """The scheduler returns the spec that the client then sends to run."""
+    specs = []
+
+    async def record_run(_client, _context, run, *_, **__):
+        specs.append(run.spec)
+        return 0
+
+    monkeypatch.setattr("dray.cli.workflows.run.session.execute_run", record_run)
+    monkeypatch.chdir(tmp_path)
+    await asyncio.to_thread((tmp_path / "compose.yaml").write_text, WEB)
+    async with cluster() as made:
+        status, out, err = await run_command(made, "run", "-d", "web")
+    assert (status, "hunter" in out + err) == (0, False)
+    assert EnvVar("PAYMENTS_SK", "hunter") in specs[0].task.container.environment
