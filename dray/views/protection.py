@@ -72,8 +72,8 @@ class DataProtection:
         host_path: The directory or file on its node that became this volume; empty: none.
         is_host_path_live: The data's node keeps `host_path` current when the data is copied into
             the storage pool.
-        unaccepted_gaps: Those of the gaps that leave written data without what was asked for, and
-            that nobody has accepted; each says how to accept it.
+        unaccepted_gaps: The gaps that leave written data without what was asked for, and that
+            nobody has accepted; each says how to accept it.
     """
 
     project: str = ""

@@ -16651,8 +16651,8 @@ class DataProtection(_message.Message):
 
     @_builtins.property
     def unaccepted_gaps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those of the gaps that leave written data without what was asked for, and that nobody has
-        accepted; each says how to accept it.
+        """The gaps that leave written data without what was asked for, and that nobody has accepted;
+        each says how to accept it.
         """
 
     def __init__(
