@@ -125,7 +125,12 @@ from .resources import NodeCapacity as NodeCapacity
 from .resources import ResourceLimits as ResourceLimits
 from .resources import ResourceReservations as ResourceReservations
 from .resources import Ulimit as Ulimit
+from .retention import DEFAULT_KEEP_COUNT as DEFAULT_KEEP_COUNT
+from .retention import DEFAULT_RETENTION as DEFAULT_RETENTION
+from .retention import KEEP_COUNT_MAX as KEEP_COUNT_MAX
 from .retention import Retention as Retention
+from .retention import resolve_retention as resolve_retention
+from .retention import split_retention as split_retention
 from .revisions import RevisionOutcome as RevisionOutcome
 from .revisions import ServiceRecord as ServiceRecord
 from .revisions import SocketUser as SocketUser

@@ -16,22 +16,25 @@ from dray.scheduler.features.volumes.core.backups.expiry import find_expired
 from dray.scheduler.features.volumes.core.backups.retention import select_kept
 from dray.views import BackupSelection
 from tests.lab import upstream
-from tests.support.backup_history import DAY_S, HOUR_S, list_hourly_times
+from tests.support.backup_history import (
+    CLUSTER,
+    DAY_S,
+    HOUR_S,
+    list_hourly_times,
+    volume,
+)
 from tests.support.servers.restic import (
     PASSWORD,
+    S3_KEYS,
     back_up,
     create_repository,
     open_repository,
     restore,
     run,
+    run_s3_server,
     run_sshd,
     write_snapshot,
 )
-from tests.unit.scheduler.features.volumes.backups.test_selection_and_retention import (
-    CLUSTER,
-    volume,
-)
-from tests.upstream.test_restic import KEYS, bucket_url  # noqa: F401  # a fixture
 
 TIERS = (
     "last=14,within=24h,daily=15,weekly=10,monthly=14",
@@ -69,9 +72,10 @@ def test_tiers_keep_what_restic_forget_keeps(tmp_path):
 def repository(request, tmp_path):
     """Return an empty repository on each kind of target."""
     if request.param == "s3":
-        made = open_repository(tmp_path, request.getfixturevalue("bucket_url"), **KEYS)
-        run(made.initialize(PASSWORD))
-        yield made
+        with run_s3_server(upstream.build("restic-0.18") / "weed", tmp_path) as url:
+            made = open_repository(tmp_path, url, **S3_KEYS)
+            run(made.initialize(PASSWORD))
+            yield made
     elif request.param == "sftp":
         with run_sshd(tmp_path / "sshd") as (url, credentials):
             directory = create_repository(tmp_path / "repository")

@@ -21,6 +21,8 @@ from dray.restic.repository import Repository
 PASSWORD = "correct horse 7"
 TAGS = ("dray", "volume=shop/db")
 TUNNEL = ("rclone", "--config=/dev/null", "serve", "restic", "--stdio")
+S3_KEYS = {"s3_access_key": "access-1", "s3_secret_key": "secret-1"}
+_S3_PORT = 23_810  # and the next three; SeaweedFS also listens 10,000 above each
 _MASTER_KEY = bytes(range(48)) + bytes([4] * 16)  # AES key, then the MAC's k and r
 
 
@@ -179,3 +181,24 @@ def run_sshd(directory: Path):
             for process_id in children.read_text().split():
                 os.kill(int(process_id), 9)
             server.wait(10)
+
+
+@contextlib.contextmanager
+def run_s3_server(weed: Path, directory: Path):
+    """Run SeaweedFS on loopback; yield the URL of a bucket that `S3_KEYS` open."""
+    login = {"accessKey": S3_KEYS["s3_access_key"], "secretKey": S3_KEYS["s3_secret_key"]}
+    identity = {"name": "dray", "credentials": [login], "actions": ["Admin"]}
+    (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    options = (
+        "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none "
+        f"-master.port={_S3_PORT} -volume.port={_S3_PORT + 1} "
+        f"-filer.port={_S3_PORT + 2} -s3.port={_S3_PORT + 3} "
+        "-s3 -s3.port.iceberg=0 -s3.config=s3.json -master.volumeSizeLimitMB=16 -volume.max=50"
+    )
+    command = (weed, *options.split())
+    with subprocess.Popen(command, cwd=directory, stderr=subprocess.PIPE, text=True) as server:
+        try:
+            assert any("Start Seaweed S3 API" in line for line in server.stderr)
+            yield f"s3:http://127.0.0.1:{_S3_PORT + 3}/bucket"
+        finally:
+            server.kill()

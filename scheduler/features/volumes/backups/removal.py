@@ -39,7 +39,7 @@ async def remove_backups(
             for volume in list_policy_volumes(state)
             if volume.policy.target == target.name
         }
-        removed = select_removed(snapshots, backup_ids, protected)
+        removed = select_removed(snapshots, backup_ids, protected, target.damaged_backup_ids)
         snapshot_ids = () if dry_run else (snapshot.snapshot_id for snapshot in removed)
         for batch in batched(snapshot_ids, IDS_PER_JOB_MAX, strict=False):
             await repositories.run(node, replace(job, expire=ExpiryJob(batch)), lambda _: None)

@@ -144,14 +144,7 @@ def select_backup(
     matches = [entry for entry in entries if entry.tags.get("volume") == volume.label]
     hint = f"`dray volume list-backups {volume.display_name}` lists them"
     if not matches:
-        names = sorted({entry.tags.get("volume", "") for entry in entries} - {""})[:10]
-        raise NotFound(
-            f"{volume.display_name} has no backup",
-            hint=f"the project has backups of {', '.join(names)}; if it was renamed, restore one "
-            f"of those with `--into {volume.display_name}`"
-            if names
-            else "",
-        )
+        raise _build_no_backup_error(entries, volume)
     if wanted := selection.backup_id:
         if (named := select_snapshot((entry.snapshot for entry in matches), wanted)) is None:
             raise NotFound(f"{volume.display_name} has no backup {wanted[:64]}", hint=hint)
@@ -197,6 +190,15 @@ def select_backup(
         if other is not None and other.unix_s > chosen.unix_s
     )
     return _SelectedSnapshot(chosen.snapshot_id, chosen.unix_s, chosen.host, chosen.tags, warning)
+
+
+def _build_no_backup_error(entries: Iterable[Entry], volume: PolicyVolume) -> NotFound:
+    names = sorted({entry.tags.get("volume", "") for entry in entries} - {""})[:10]
+    hint = (
+        f"the project has backups of {', '.join(names)}; if it was renamed, restore one "
+        f"of those with `--into {volume.display_name}`"
+    )
+    return NotFound(f"{volume.display_name} has no backup", hint=hint if names else "")
 
 
 def _list_sources(

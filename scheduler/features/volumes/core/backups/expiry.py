@@ -129,12 +129,16 @@ def _load_zone(name: str) -> datetime.tzinfo:
 
 
 def select_removed(
-    snapshots: Sequence[StoredSnapshot], backup_ids: Sequence[str], protected: Collection[Series]
+    snapshots: Sequence[StoredSnapshot],
+    backup_ids: Sequence[str],
+    protected: Collection[Series],
+    damaged_ids: Collection[str] = (),
 ) -> list[StoredSnapshot]:
     """Return the snapshots that some ids name, and the rest of their groups.
 
     Args:
         protected: The volumes that are shown as backed up to this target.
+        damaged_ids: The snapshots that cannot be restored, and so do not count as left.
 
     Raises:
         DrayError: An id names no backup or several, or a protected volume would have none left.
@@ -156,6 +160,7 @@ def select_removed(
         entry.series
         for entry in entries
         if entry.moment not in moments and entry.tags.get("kind") == SnapshotKind.VOLUME
+        if entry.snapshot.snapshot_id not in damaged_ids
     }
     for entry in removed:
         if entry.series in protected and entry.series not in left:

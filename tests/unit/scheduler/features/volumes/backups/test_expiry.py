@@ -17,11 +17,14 @@ from dray.model.retention import DEFAULT_RETENTION
 from dray.scheduler.features.volumes.core.backups import catalog
 from dray.scheduler.features.volumes.core.backups.expiry import find_expired, select_removed
 from dray.scheduler.features.volumes.core.backups.retention import select_kept
-from tests.support.backup_history import DAY_S, HOUR_S, START_S, list_hourly_times
-from tests.unit.scheduler.features.volumes.backups.test_selection_and_retention import (
+from tests.support.backup_history import (
     CLUSTER,
+    DAY_S,
+    HOUR_S,
+    START_S,
     backup,
     empty,
+    list_hourly_times,
     select,
     volume,
 )
@@ -178,6 +181,8 @@ def test_a_backup_is_removed_with_its_group_unless_it_is_the_last():
     assert select_removed(snapshots, ["10101010", "20202020"], ()) == snapshots
     with pytest.raises(FailedPrecondition, match="shop/wal would have no backup left"):
         select_removed(snapshots, ["10101010", "20202020"], protected)
+    with pytest.raises(FailedPrecondition):
+        select_removed(snapshots, ["10101010"], protected, [snapshots[3].snapshot_id])
     with pytest.raises(NotFound):
         select_removed(snapshots, ["10101010", "30303030"], ())
     for backup_ids in ([], [""], ["1"], ["latest"], ["10101010"] * 101):

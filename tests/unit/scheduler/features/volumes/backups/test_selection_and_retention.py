@@ -16,34 +16,14 @@ from dray.model import BackupPolicy, ClusterRecord, Retention
 from dray.scheduler.features.volumes.core.backups import catalog
 from dray.scheduler.features.volumes.core.backups.expiry import find_expired
 from dray.scheduler.features.volumes.core.backups.history import is_due, record_failure
-from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
 from dray.scheduler.planning.jobs.schedule import Schedule
-from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import Backup, BackupSelection, RunHistory
-from tests.support.builders import an_id, node_id
+from tests.support.backup_history import CLUSTER, DAY_S, backup, empty, select, volume
+from tests.support.builders import an_id
 
-CLUSTER, OTHER = ClusterRecord(an_id(1)), ClusterRecord(an_id(2))
+OTHER = ClusterRecord(an_id(2))
 RESTORED = replace(CLUSTER, generation=2)
-DAY_S = 86_400
-
-
-def volume(label="data", copy=1):
-    """Return a volume of shop; `copy` changes when it starts on another node."""
-    pin = VolumePin("shop", f"shop_{label}", node_id(1), copy)
-    return PolicyVolume(VolumeKey("shop", pin.volume), label, BackupPolicy(label, "s3"), pin)
-
-
-def backup(time, label="data", *, cluster=CLUSTER, kind=SnapshotKind.VOLUME, copy=1, **more):
-    """Return a snapshot whose id is its label and time; `more` are a group and further tags."""
-    tags = catalog.tag_volume_backup(cluster, volume(label, copy), kind, more.pop("group", ""))
-    return StoredSnapshot(f"{label}{time}", time, "n1", (*tags, *format_tags(**more)[1:]))
-
-
-def empty(time, label="data", **more):
-    """Return a suspect backup."""
-    return backup(time, label, size=0, expected=10, **more)
 
 
 def recover(cluster, instance_id=""):
@@ -55,12 +35,6 @@ def warn(snapshots, until=None, cluster=CLUSTER):
     """Return the warning that comes with the selected backup of shop/data."""
     chosen = catalog.select_backup(snapshots, volume(), BackupSelection("", until), cluster)
     return catalog.describe_snapshot(chosen, "s3", cluster).warning
-
-
-def select(snapshots, until=None, *, backup_id="", cluster=CLUSTER):
-    """Return the id of the selected backup of shop/data."""
-    selection = BackupSelection(backup_id, until)
-    return catalog.select_backup(snapshots, volume(), selection, cluster).snapshot_id
 
 
 def expire(snapshots, keep, now=100, cluster=CLUSTER, **status):
