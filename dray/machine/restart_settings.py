@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import itertools
+import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 SYSCTL_DIRECTORIES: Final = (
     "/etc/sysctl.d", "/run/sysctl.d", "/usr/local/lib/sysctl.d", "/usr/lib/sysctl.d",
@@ -55,6 +56,16 @@ def read_engine_flags(root: Path = Path("/")) -> dict[str, list[str]]:
             name, equals, value = word[2:].partition("=")
             flags.setdefault(name, []).append(value if equals else following)
     return flags
+
+
+def read_engine_settings(flags: Mapping[str, list[str]], root: Path = Path("/")) -> dict[str, Any]:
+    """Return the daemon.json of an engine with these flags; empty if it has no valid one."""
+    file = root / flags.get("config-file", [str(_DAEMON_JSON_PATH)])[-1].lstrip("/")
+    try:
+        settings = json.loads(file.read_text(encoding="utf-8-sig"))
+    except OSError, ValueError:  # the engine would not have started with a file like that
+        return {}
+    return settings if isinstance(settings, dict) else {}
 
 
 def find_restart_risks(

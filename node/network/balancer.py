@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.clock import Clock, SystemClock
+from dray.cluster.ingress import PROXY
 from dray.cluster.port_reports import PortRefusal, ServicePorts, digest_ports
 from dray.errors import DrayError
 from dray.model import (
@@ -30,10 +31,14 @@ from dray.node.network.connection_closer import ConnectionCloser
 from dray.node.network.core import plan
 from dray.node.network.core.attachments import AttachedTask
 from dray.node.network.core.ipam import gateway_address_of
+from dray.node.network.core.table.admission import PortPolicy
 from dray.node.network.core.table.handover import PreviousTable
 from dray.node.network.core.table.isolation import TaskFirewallInfo, build_isolation_entries
 from dray.node.network.core.table.load_balancing import (
     NodePort,
+    bind_to_default,
+    build_admission_entries,
+    build_hint_entries,
     build_host_port_entries,
     build_network_membership_entries,
     ingress_mode_ports,
@@ -58,6 +63,7 @@ _PEERS_OWNER: Final = "peers"
 _MOVED_OWNER: Final = "moved"
 _HOST_PORTS_OWNER: Final = "host ports"
 _EGRESS_OWNER: Final = "egress"
+_ADMISSION_OWNER: Final = "admission"
 _HELD_OWNER: Final = "held"
 _WATCHED_OWNER: Final = "watched"
 _PREVIOUS_TABLE_OWNER: Final = "~previous"  # sorts after all other owners, which are served first
@@ -80,6 +86,7 @@ class LoadBalancerTable:
         """Start empty; nothing is written. See `AddressLayout` for the flags."""
         self._has_lists = has_lists
         self._has_return_path = has_return_path
+        self._port_policy = PortPolicy()
         self.moved_members = moved_members or MovedMembers()
         self._firewall = firewall
         self._port_claims = claims
@@ -115,15 +122,35 @@ class LoadBalancerTable:
             plan.build_address_layout(config),
             has_lists=self._has_lists,
             has_return_path=self._has_return_path,
+            port_policy=self._port_policy,
         )
-        if new_layout != self._table.layout:
-            self._table.render_rebuild_transaction(new_layout)
-            self._is_written = False  # the next write replaces the table
+        self._set_layout(new_layout)
         entries: dict[NftEntry, str] = {}
         for peer in config.peers:
             if peer.subnet and peer.node_id != config.node_id:
                 entries |= _build_peer_entries(peer, new_layout)
         self._table.set_owner_entries(_PEERS_OWNER, entries)
+
+    def set_port_policy(self, policy: PortPolicy) -> None:
+        """Apply the host's restrictions of published ports; not written yet."""
+        if policy != self._port_policy:
+            self._port_policy = policy
+            # The new table may lack the maps of these entries.
+            for owner in self._table.owners():
+                if owner.startswith(_ADMISSION_OWNER):
+                    self._table.set_owner_entries(owner, {})
+            self._changed_services |= set(self._services)
+            self._set_layout(replace(self._table.layout, port_policy=policy))
+
+    def _set_layout(self, layout: AddressLayout) -> None:
+        if layout != self._table.layout:
+            self._table.render_rebuild_transaction(layout)
+            self._is_written = False  # the next write replaces the table
+
+    def get_default_address(self, project: str) -> str:
+        """Return the address of a project's ports that name none; empty: all."""
+        # Enabling the ingress proxies is a request to serve the outside.
+        return "" if project == PROXY.project else self._port_policy.default_address
 
     def inherit_previous_table(self, listing: str) -> None:
         """Serve the previous daemon's table as well, until `end_handover`; not written yet.
@@ -396,6 +423,7 @@ class LoadBalancerTable:
         by_node = view.endpoints_by_node(key)
         update = service.follow(by_node, facts.vip if facts else "", networks, table.layout)
         ports: tuple[NodePort, ...] = ()
+        default_address = self.get_default_address(key.project)
         if facts is not None and facts.published:
             self._port_digests[key] = digest_ports(unpack_ports(facts.published))
         else:
@@ -409,8 +437,12 @@ class LoadBalancerTable:
         else:
             takes_over = any(port.takes_over for port in facts.published)
             wanted = ingress_mode_ports(facts, has_ipv6=self._has_ipv6)
-            ports = self._claim_ports(key, name, wanted, takes_over=takes_over)
+            claimed = self._claim_ports(key, name, wanted, takes_over=takes_over)
+            ports = tuple(bind_to_default(port, default_address) for port in claimed)
             self._recompute_backends(key, f"service {name}", facts, ports)
+        if table.layout.has_return_path:
+            entries = self._build_admission_entries(service, facts, default_address)
+            table.set_owner_entries(f"{_ADMISSION_OWNER} {name}", entries)
         table.change_owner_entries(f"members {name}", update.memberships)
         table.set_owner_entries(
             f"statics {name}", build_network_membership_entries(facts, (), networks, table.layout)
@@ -424,6 +456,20 @@ class LoadBalancerTable:
         self._note_ended_connections(service, update)
         served = ports if table.has_entries(f"service {name}") else ()
         self._track_udp_ports(key, (*served, *(port for port, _ in host_ports)))
+
+    def _build_admission_entries(
+        self, service: ServiceTable, facts: ServiceFacts | None, default_address: str
+    ) -> NftEntries:
+        # All of them, because other nodes forward also those that this one could not claim.
+        ports = ingress_mode_ports(facts, has_ipv6=True) if facts else ()
+        if not (ports and self._table.layout.has_admission):
+            return build_hint_entries(ports)
+        addresses = (view.endpoint.address for view in service.list_node_views(self._node_id))
+        local = [address for address in addresses if address and self._is_local_address(address)]
+        return {
+            **build_hint_entries(ports),
+            **build_admission_entries(local, ports, is_bound=bool(default_address)),
+        }
 
     def _note_ended_connections(self, service: ServiceTable, update: ServiceUpdate) -> None:
         closer = self._closer
@@ -486,7 +532,10 @@ class LoadBalancerTable:
             if classify_endpoint(view)[0] is EndpointStatus.READY
         }
         return [
-            (port, task.firewall_info.address)
+            (
+                bind_to_default(port, self.get_default_address(key.project)),
+                task.firewall_info.address,
+            )
             for task_id, task in holders.items()
             if task_id in ready
             for port in task.host_ports

@@ -197,10 +197,9 @@ class OverlayNetwork:
             layout = build_address_layout(config)
             moved = await self._table_worker.run(self._moved_routes.load, layout)
             self._task_addresses.reclaim_host_ports()
-            # Gossip may have the table written before the first check has read these.
-            links = await self._host_worker.run(kernel.read_links)
-            routes = await self._host_worker.run(kernel.read_routes)
-            self._table_writer.set_egress_sources(links, routes)
+            # Gossip may have the table written before the first check has read the host.
+            observed = await self._host_worker.run(kernel.read_network_state)
+            await self._table_writer.follow_host(config, observed)
             await self._table_writer.start(config, self._task_addresses.tasks, existing, moved)
         self._config = config
 
@@ -232,7 +231,7 @@ class OverlayNetwork:
         for _ in range(REPAIR_PASSES_MAX):
             observed = await self._read_network_state()
             self._peer_monitor.load_observed_mtus(observed)
-            self._table_writer.set_egress_sources(observed.links, observed.routes)
+            await self._table_writer.follow_host(config, observed)
             repair_plan = await self._host_worker.run(
                 plan_network_repairs, config, observed, self._peer_monitor.path_mtus_by_subnet
             )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -23,8 +23,9 @@ from dray.names import TaskId
 from dray.node.interfaces import Discovery, NetworkConfig, NetworkPeer
 from dray.node.network.balancer import LoadBalancerTable
 from dray.node.network.core.attachments import AttachedTask
-from dray.node.network.core.observed import Link, Route
+from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.plan import build_address_layout
+from dray.node.network.core.table.admission import PortPolicy
 from dray.node.network.core.table.egress import build_egress_entries
 from dray.node.network.core.table.handover import TableHandover
 from dray.node.network.core.table.moved_members import MovedMembers
@@ -33,6 +34,7 @@ from dray.node.network.faults import NetworkFaults
 from dray.node.network.ipv6.node_ipv6 import NodeIpv6
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import PortClaims
+from dray.node.network.linux.port_guard import PortGuard
 from dray.node.network.moved_routes import MovedMemberRoutes
 from dray.node.network.port_reports import PortReporter
 from dray.node.network.worker import CoalescingRunner, SerialThreadWorker
@@ -67,7 +69,7 @@ class TableWriter:
         Args:
             claims: The ports that this node publishes.
             worker: Calls the balancer, one call at a time.
-            faults: Gets those of the sources "table", "ipv6" and "conntrack".
+            faults: Gets those of the sources "table", "ipv6", "conntrack" and "port guard".
             handover_s: How long at most an earlier daemon's table is served as well.
             ipv6: Follows each write.
             moved_routes: Does so too.
@@ -91,6 +93,7 @@ class TableWriter:
         # Not written yet.
         self._pending_changes: deque[Callable[[LoadBalancerTable], None]] = deque()
         self._egress_entries: NftEntries = {}
+        self._port_guard, self._port_policy = PortGuard(), PortPolicy()
         self._reclaim_at_s = math.inf
         self._scan_worker = SerialThreadWorker("network-conntrack")
         self._scan_lock = asyncio.Lock()
@@ -138,6 +141,7 @@ class TableWriter:
             has_return_path=has_return_path,
         )
         balancer.set_egress_sources(self._egress_entries)
+        balancer.set_port_policy(self._port_policy)
         for task_id, task in tasks.items():
             balancer.set_task(task_id, task)
         if existing:
@@ -183,9 +187,20 @@ class TableWriter:
             self._pending_changes.append(change)
         await self._coalesced_write.run_and_wait()
 
-    def set_egress_sources(self, links: Mapping[str, Link], routes: Iterable[Route]) -> None:
-        """Follow the host's source addresses from the next write on."""
-        self._egress_entries = build_egress_entries(links, routes)
+    async def follow_host(self, config: NetworkConfig, observed: ObservedNetwork) -> None:
+        """Follow the host's source addresses and restrictions of ports from the next write on.
+
+        Call it after `is_table_intact` or `list_existing_table`, which list the host's rules.
+
+        Raises:
+            DrayError: The host cannot be read.
+        """
+        self._egress_entries = build_egress_entries(observed.links, observed.routes)
+        listing = await self._worker.run(self._firewall.list_host_rules)
+        self._port_policy = await asyncio.to_thread(
+            self._port_guard.sync, config, observed, listing
+        )
+        self._faults.replace_faults("port guard", self._port_guard.problems)
 
     async def set_task(self, task_id: TaskId, task: AttachedTask | None) -> None:
         """Write the entries of one of this node's tasks, or remove them; see `write`."""
@@ -285,6 +300,7 @@ class TableWriter:
             while self._pending_changes:
                 self._pending_changes.popleft()(balancer)
             balancer.set_egress_sources(self._egress_entries)
+            balancer.set_port_policy(self._port_policy)
             balancer.write_changes()
             if self._moved_routes is not None and self._config is not None:
                 layout = build_address_layout(self._config)

@@ -8,7 +8,8 @@ Docker's chains                      they would drop ports that Docker has not p
 ```
 
 A request for a container on another node is outside traffic on the node that the client connected
-to, which sees its real source, and the cluster's own from there on.
+to, which sees its real source, and the cluster's own from there on. The rules of the container's
+node judge a copy of it (`table/admission.py`).
 
 Docker moves its jumps to the top when it starts or creates a network. Every accept is then below
 `DOCKER-USER` until the next check, so nothing opens meanwhile.
@@ -54,6 +55,13 @@ _DROP_PATTERN: Final = re.compile(r"-A FORWARD (?!-i (\S+) -o \1 -j)(.* )?-j (DR
 def has_admin_rules(user_rules: Collection[str]) -> bool:
     """Return whether `DOCKER-USER` has rules that are neither Docker's nor dray's."""
     return bool({*user_rules} - DRAY_FORWARD_RULES - {f"-A {USER_CHAIN} -j RETURN"})
+
+
+def has_foreign_rules(forward_rules: Sequence[str]) -> bool:
+    """Return whether rules in `FORWARD` itself may drop outside traffic before dray accepts it."""
+    others = [rule for rule in forward_rules if rule not in DRAY_FORWARD_RULES]
+    first, _ = _find_outside_bounds(others, is_ipv6=False)
+    return any(not re.search(r" -j (ACCEPT|DOCKER\S*)$", rule) for rule in others[:first])
 
 
 def plan_forward_rules(

@@ -59,7 +59,11 @@ class NodeIpv6:
         """Follow a write of the IPv4 table; return a message for each problem."""
         is_on = bool(config.range6_cidr)
         self.router.sync(config, balancer, nft)
-        owners = self._port_claims.list_owners() if is_on else {}
+        owners = {
+            claim: owner
+            for claim, owner in (self._port_claims.list_owners() if is_on else {}).items()
+            if claim.host_ip or not balancer.get_default_address(owner.partition("/")[0])
+        }
         if self.awaits_released_port:
             self._proxy.invalidate()
         self._proxy.sync(

@@ -71,6 +71,7 @@ class Firewall:
         self._nft = NftClient()
         self._last_written_chains: dict[str, str] = {}
         self._has_return_path: bool | None = None
+        self._ip_listing = ""
 
     @property
     def nft_client(self) -> NftClient:
@@ -122,6 +123,15 @@ class Firewall:
             if self.table_exists()
             else ""
         )
+
+    def list_host_rules(self) -> str:
+        """Return the tables that IPv4 packets pass; those of `ip` as of the last check or rebuild.
+
+        Raises:
+            DrayError: The library is missing.
+        """
+        inet = self._nft.run_list_command("list ruleset inet", with_elements=False)
+        return self._ip_listing + inet
 
     def chain_names(self) -> frozenset[str]:
         """Return the chains of the present table; none without one."""
@@ -248,8 +258,8 @@ class Firewall:
         It lists all tables, since nft does not read elements then; for a single table it does, and
         takes ten times as long.
         """
-        listing = self._nft.run_list_command("list ruleset ip", with_elements=False)
-        return parse_nft_chains(listing, f"ip {NFT_TABLE_NAME}")
+        self._ip_listing = self._nft.run_list_command("list ruleset ip", with_elements=False)
+        return parse_nft_chains(self._ip_listing, f"ip {NFT_TABLE_NAME}")
 
 
 def _raise_half_closed_timeout(run_dir: Path | None) -> None:

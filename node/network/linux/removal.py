@@ -18,13 +18,14 @@ from dray.node.network.core.accept_rules import (
 )
 from dray.node.network.core.observed import parse_iptables_rules, parse_links
 from dray.node.network.core.plan import UNREACHABLE_ROUTE_METRIC
+from dray.node.network.core.table.admission import RETRY_LINK
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, NFT_TABLE_NAME, TUNNEL_NAME
 from dray.node.network.core.wireguard import INTERFACE_NAMES
 from dray.node.network.linux import kernel
 from dray.node.network.linux.kernel import remove_tunnel_from_trusted_zone
 from dray.node.network.linux.wireguard import remove_wireguard
 
-_DRAY_LINK_KINDS: Final = {TUNNEL_NAME: "vxlan", BRIDGE_NAME: "bridge"}
+_DRAY_LINK_KINDS: Final = {TUNNEL_NAME: "vxlan", BRIDGE_NAME: "bridge", RETRY_LINK: "veth"}
 
 
 def remove_host_network_config() -> None:

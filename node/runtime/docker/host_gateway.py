@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from dray.machine.restart_settings import is_damaged_by_reload, read_engine_flags
+from dray.machine.restart_settings import (
+    is_damaged_by_reload,
+    read_engine_flags,
+    read_engine_settings,
+)
 from dray.node.runtime.docker.client import EngineApiError, EngineClient
 from dray.node.runtime.interface import ContainerRequest
 
@@ -39,13 +42,9 @@ def _read_configured_addresses(root: Path) -> list[str]:
     flags = read_engine_flags(root)
     if addresses := flags.get("host-gateway-ip"):
         return addresses
-    file = root / flags.get("config-file", ["/etc/docker/daemon.json"])[-1].lstrip("/")
-    try:
-        settings = json.loads(file.read_bytes())
-        listed = settings.get("host-gateway-ips") or [settings.get("host-gateway-ip")]
-        return [str(address) for address in listed if address]
-    except OSError, ValueError, AttributeError, TypeError:  # the engine has no such settings
-        return []
+    settings = read_engine_settings(flags, root)
+    listed = settings.get("host-gateway-ips") or [settings.get("host-gateway-ip")]
+    return [str(address) for address in listed if address] if isinstance(listed, list) else []
 
 
 async def _fetch_bridge_addresses(client: EngineClient) -> list[str]:

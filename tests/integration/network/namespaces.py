@@ -137,7 +137,7 @@ class Network:
         self.nodes = [Node(self.router, *own, peers) for own in zip(names, peers, strict=True)]
         self._task_count = 0
 
-    def start(self, node, service=WEB, slot=1, range6=""):
+    def start(self, node, service=WEB, slot=1, range6="", ports=_PORTS):
         """Return a container that listens, and is a node's only one of its service."""
         self._task_count += 1
         address = f"{node.gateway}{self._task_count}"
@@ -151,7 +151,7 @@ class Network:
             address, derive_mac_address(address), endpoint.networks, True, container.address6
         )
         node.balancer.set_task(endpoint.task_id, AttachedTask(service, info))
-        settings = replace(facts(), published=_PORTS) if service == WEB else facts("")
+        settings = replace(facts(), published=ports) if service == WEB else facts("")
         value = encode_service_facts(replace(settings, endpoints=(endpoint,)))
         self.world.merge(node.name, service, value)
         self.follow()

@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from dray.cluster.port_ranges import expand_short_ranges
@@ -35,6 +35,17 @@ from dray.node.core.usable_endpoints import (
     select_endpoints,
 )
 from dray.node.network.core.ipam import derive_proxy_target
+from dray.node.network.core.table.admission import (
+    BOUND_SUFFIX,
+    COPY_HINTS_MAP,
+    COPY_PORTS_MAP,
+    COPY_RANGES_MAP,
+    COPY_TARGETS_MAP,
+    COPY_ZONES_MAP,
+    HINTS_MAP,
+    derive_copy_zone,
+    derive_hint,
+)
 from dray.node.network.core.table.ranges import (
     RANGE_FAMILY,
     RANGE_RULES,
@@ -179,6 +190,66 @@ def build_host_port_entries(held: Iterable[tuple[NodePort, str]]) -> NftEntries:
     entries: dict[NftEntry, str] = {}
     for port, task_addresses in addresses.items():
         entries |= build_dnat_entries(_to_frontend(port), sorted(task_addresses), is_sticky=False)
+    return entries
+
+
+def bind_to_default(port: NodePort, default_address: str) -> NodePort:
+    """Return a port on the engine's default address, unless it names one itself."""
+    return port if port.host_ip or not default_address else replace(port, host_ip=default_address)
+
+
+def _assign_hints(ports: Iterable[NodePort]) -> dict[tuple[str, int], int]:
+    """Return the hints of the ports that share their target, by protocol and published port."""
+    by_target: dict[tuple[str, int], set[int]] = {}
+    for port in ports:
+        if port.count == 1 and not port.host_ip.startswith("127."):
+            by_target.setdefault((port.protocol, port.target_port), set()).add(port.published_port)
+    return {
+        (protocol, number): derive_hint(rank)
+        for (protocol, _), numbers in by_target.items()
+        if len(numbers) > 1
+        for rank, number in enumerate(sorted(numbers))
+    }
+
+
+def build_hint_entries(ports: Iterable[NodePort]) -> NftEntries:
+    """Return the entries that tell other nodes which of a service's ports a client has used."""
+    return {
+        NftEntry(HINTS_MAP, f"{protocol} . {number}"): str(hint)
+        for (protocol, number), hint in _assign_hints(ports).items()
+    }
+
+
+def build_admission_entries(
+    addresses: Iterable[str], ports: Sequence[NodePort], *, is_bound: bool
+) -> NftEntries:
+    """Return the entries with which the firewall judges connections from other nodes.
+
+    Args:
+        addresses: A service's containers on this node.
+        ports: Its ports in ingress mode.
+        is_bound: Those without an address are published only on the engine's default one.
+    """
+    hints = _assign_hints(ports)
+    ports = [port for port in ports if not port.host_ip.startswith("127.")]
+    has_bound_port = is_bound and any(not port.host_ip for port in ports)
+    entries: dict[NftEntry, str] = {}
+    for address in addresses if ports else ():
+        zone = entries[NftEntry(COPY_ZONES_MAP, address)] = str(derive_copy_zone(address))
+        for port in ports:
+            if port.count > 1:  # its entry matches all ports of the container
+                name = COPY_RANGES_MAP + (BOUND_SUFFIX if has_bound_port else "")
+                entries[NftEntry(name, zone)] = address
+                continue
+            published = str(port.published_port)
+            target = f"{address} . {port.protocol} . {port.target_port}"
+            if hint := hints.get((port.protocol, port.published_port)):
+                entries[NftEntry(COPY_HINTS_MAP, f"{target} . {hint}")] = published
+            else:
+                entries[NftEntry(COPY_PORTS_MAP, target)] = published
+            name = COPY_TARGETS_MAP + (BOUND_SUFFIX if is_bound and not port.host_ip else "")
+            key = f"{zone} . {port.protocol} . {published}"
+            entries[NftEntry(name, key)] = f"{address} . {port.target_port}"
     return entries
 
 

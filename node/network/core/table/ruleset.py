@@ -28,11 +28,17 @@ from __future__ import annotations
 import functools
 import ipaddress
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from dray.cluster.ports import TUNNEL_PORT
 from dray.node.network.core.ipam import PROXY_OUTSIDER_RANGE, PROXY_TARGET_RANGE, gateway_address_of
+from dray.node.network.core.table.admission import (
+    HINT_CHAIN,
+    PortPolicy,
+    render_admission,
+    render_hint_chain,
+)
 from dray.node.network.core.table.return_path import (
     ENTRY_CHAIN,
     RETURNING_PEERS_SET,
@@ -112,6 +118,7 @@ class AddressLayout:
         ports_closed_to_containers: TCP ports of nodes that containers may not reach.
         has_lists: Whether this node's nftables can write lists.
         has_return_path: Whether this node can run the rules of `return_path.py`.
+        port_policy: How the host restricts its published ports.
     """
 
     subnet: str
@@ -120,6 +127,12 @@ class AddressLayout:
     ports_closed_to_containers: tuple[int, ...] = ()
     has_lists: bool = True
     has_return_path: bool = False
+    port_policy: PortPolicy = field(default_factory=PortPolicy)
+
+    @property
+    def has_admission(self) -> bool:
+        """Whether the table has the rules of `admission.py`, which need a return path."""
+        return self.has_return_path and self.port_policy.is_restricted
 
     @property
     def backends_max(self) -> int:
@@ -167,6 +180,7 @@ def base_table_commands(layout: AddressLayout) -> list[str]:
         *_set_declarations(),
         *_filter_chains(layout),
         *(return_path_chains(layout) if layout.has_return_path else ()),
+        *(_admission_chains(layout) if layout.has_admission else ()),
         *_raw_chains(layout),
         *_nat_chains(layout),
         "}",
@@ -186,7 +200,19 @@ def return_path_chains(layout: AddressLayout) -> list[str]:
         f"meta l4proto udp ip length > {_UNFRAGMENTED_BYTES_MAX} ip daddr {layout.range_cidr} "
         f"ip id != 0 ip frag-off {_DONT_FRAGMENT} ip frag-off set 0",
         "}",
+        *render_hint_chain(_UNFRAGMENTED_BYTES_MAX),
     ]
+
+
+def _admission_chains(layout: AddressLayout) -> list[str]:
+    return render_admission(
+        layout.port_policy, layout.subnet, layout.range_cidr, TUNNEL_NAME, BRIDGE_NAME
+    )
+
+
+def _hint_rules(layout: AddressLayout) -> list[str]:
+    match = f'oifname "{TUNNEL_NAME}" ip saddr != {layout.range_cidr} ct state new ct status dnat'
+    return [f"{match} jump {HINT_CHAIN}"] if layout.has_return_path else []
 
 
 def _set_declarations() -> list[str]:
@@ -253,6 +279,7 @@ def _filter_chains(layout: AddressLayout) -> list[str]:
         # With the node's address as source it would pass for a packet of this node's tunnel.
         f"udp dport {TUNNEL_PORT} ip daddr @peers drop",
         f'iifname "{BRIDGE_NAME}" goto outbound',
+        *_hint_rules(layout),
         f'oifname "{TUNNEL_NAME}" ct status dnat accept',
         f'oifname "{TUNNEL_NAME}" drop',
         f'iifname "{TUNNEL_NAME}" drop',
@@ -271,6 +298,7 @@ def _filter_chains(layout: AddressLayout) -> list[str]:
         f'oifname "{BRIDGE_NAME}" icmp type redirect drop',
         f"ip daddr {PROXY_TARGET_RANGE} goto deny",  # a published port without endpoints
         _RESET_LOST_RULE,
+        *_hint_rules(layout),
         "}",
     ]
 

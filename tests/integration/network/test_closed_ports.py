@@ -1,0 +1,208 @@
+"""A port that is closed on the container's node is closed through every node."""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import socket
+from dataclasses import replace
+
+import pytest
+
+from dray.errors import FailedPrecondition
+from dray.machine.tools import run_tool
+from dray.model import PortProtocol, PublishedPort
+from dray.node.network.core.plan import plan_network_repairs
+from dray.node.network.linux import kernel, port_guard
+from tests.integration.network.namespaces import PORT, ROUTER, Network, assert_works
+
+DB, WEB, ADMIN, IN_RANGE = 5432, 8080, 9000, 20_100
+ADMIN_TARGET = 7001
+ALL = {DB, WEB, ADMIN, IN_RANGE}
+PORTS = (
+    PublishedPort(PORT, DB),
+    PublishedPort(PORT, WEB),
+    PublishedPort(ADMIN_TARGET, ADMIN, host_ip="0.0.0.0"),  # noqa: S104 - overrides a default
+    PublishedPort(20_000, 20_000, published_end=21_000),
+    PublishedPort(PORT, DB, protocol=PortProtocol.UDP),
+    PublishedPort(ADMIN_TARGET, ADMIN, protocol=PortProtocol.UDP),
+)
+FRIEND, PRIVATE_CLIENT = "203.0.113.7", "10.0.0.254"
+SILENCE_S = 0.2  # after a later packet has taken the same path
+DROP_DB = "-i eth0 -m conntrack --ctorigdstport 5432 --ctdir ORIGINAL -j DROP"
+
+
+class Cluster:
+    """A container on the node `home`, and the node `entry`, which has no rules."""
+
+    def __init__(self, stack, monkeypatch):
+        self.settings = {}
+        monkeypatch.setattr(port_guard, "read_engine_flags", dict)
+        monkeypatch.setattr(port_guard, "read_engine_settings", lambda _: self.settings)
+        self.network = Network(stack, "ab")
+        self.home, self.entry = self.network.nodes
+        self.router = self.network.router
+        self.router.ip(*(f"address add {own}/32 dev lo" for own in (FRIEND, PRIVATE_CLIENT)))
+        self.router.ip("link set lo up")
+        self.container = self.network.start(self.home, ports=PORTS)
+        for port in (ADMIN_TARGET, IN_RANGE):
+            self.container.bind(port).listen()
+        self.iptables("-N DOCKER-USER", "-P FORWARD DROP")
+
+    def iptables(self, *rules):
+        """Change the rules of `home`, and let it check them as its daemon does."""
+        self.home.call(kernel.change_filter_rules, rules)
+        self.home.call(self._check)
+
+    def _check(self):
+        home, self.guard = self.home, port_guard.PortGuard()
+        observed = replace(kernel.read_network_state(), is_engine_reachable=False)
+        kernel.apply_steps(plan_network_repairs(home.config, observed).steps)
+        assert home.balancer.is_table_intact()
+        policy = self.guard.sync(home.config, observed, home.firewall.list_host_rules())
+        home.balancer.set_port_policy(policy)
+        home.balancer.write_changes()
+
+    def list_open(self, node, client=ROUTER):
+        """Return the TCP ports that a client reaches through a node."""
+        sockets = {}
+        for port in ALL:
+            sockets[port] = self.router.stack.enter_context(self.router.call(socket.socket))
+            sockets[port].bind((client, 0))
+            sockets[port].setblocking(False)
+            sockets[port].connect_ex((node.address, port))
+        self.entry.connect(self.container, self.container.address, PORT)
+        waiting = set(sockets.values())
+        while waiting and (done := select.select((), waiting, (), SILENCE_S)[1]):
+            waiting -= set(done)
+        errors = {p: s.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) for p, s in sockets.items()}
+        for sock in sockets.values():
+            sock.close()
+        return {port for port, sock in sockets.items() if sock not in waiting and not errors[port]}
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    """Return two nodes without rules."""
+    with contextlib.ExitStack() as stack:
+        yield Cluster(stack, monkeypatch)
+
+
+def test_the_rules_of_the_containers_node_hold_through_another_node(cluster):
+    """They close the same ports there as on the node itself, and can change at any time."""
+    chain = "-A DOCKER-USER"
+    open_by_rules = {
+        (f"{chain} {DROP_DB}",): ALL - {DB},
+        (f"{chain} -i eth0 -p tcp --dport {ADMIN_TARGET} -j REJECT",): ALL - {ADMIN},
+        (f"{chain} -m conntrack --ctorigdst 192.0.2.1 --ctorigdstport 20100 -j DROP",): ALL
+        - {IN_RANGE},
+        (f"{chain} -i eth1 -j DROP",): ALL,
+        (  # in the manner of ufw-docker
+            f"{chain} -p tcp --dport {PORT} -j ACCEPT",
+            f"{chain} -s 10.0.0.0/8 -j RETURN",
+            f"{chain} -d 10.0.0.0/8 -p tcp --syn -j DROP",
+        ): {DB, WEB},
+        (): ALL,
+    }
+    for rules, expected in open_by_rules.items():
+        cluster.iptables("-F DOCKER-USER", *rules)
+        found = [cluster.list_open(node) for node in (cluster.home, cluster.entry)]
+        assert found == [expected, expected], rules
+    assert "clsact" not in cluster.home.call(run_tool, "tc", "qdisc", "show")
+
+
+def test_an_allowed_client_passes_with_its_address_and_open_connections_stay(cluster):
+    """Its first packet passes, without a retransmission."""
+    visitor, entry = cluster.network.visitor, cluster.entry
+    earlier = visitor.connect(cluster.container, entry.address, DB)
+    cluster.iptables("-A DOCKER-USER -i eth0 ! -s 203.0.113.0/24 -j DROP")
+    assert_works(*earlier)
+    client = cluster.router.stack.enter_context(cluster.router.call(socket.socket))
+    client.bind((FRIEND, 0))
+    client.settimeout(0.9)  # less than a retransmission takes
+    client.connect((entry.address, DB))
+    with cluster.container.listener.accept()[0] as server:
+        assert server.getpeername() == client.getsockname()
+        assert_works(client, server)
+    assert cluster.list_open(entry) == set()
+    assert cluster.list_open(entry, FRIEND) == ALL
+
+
+def test_a_client_is_judged_on_the_interface_that_leads_to_it(cluster):
+    """A rule or a default address may keep a port for a private network."""
+    cluster.home.ip(
+        "link add eth1 up type veth peer name switch",
+        "link set switch up",
+        "address add 10.0.0.1/24 dev eth1",
+    )
+    cluster.iptables("-A DOCKER-USER -i eth0 -j DROP")
+    assert cluster.list_open(cluster.entry) == set()
+    assert cluster.list_open(cluster.entry, PRIVATE_CLIENT) == ALL
+    cluster.settings = {"ip": "10.0.0.1"}
+    cluster.iptables("-F DOCKER-USER")
+    assert cluster.list_open(cluster.entry) == {ADMIN}
+    assert cluster.list_open(cluster.entry, PRIVATE_CLIENT) == ALL
+
+
+def test_a_table_of_nftables_holds_too(cluster):
+    """Docker's nftables backend has no `DOCKER-USER`."""
+    rule = f'iifname "eth0" meta l4proto tcp ct original proto-dst {DB} drop'
+    chain = f"chain ports {{ type filter hook forward priority 0; {rule}; }}"
+    cluster.home.call(run_tool, "nft", f"table inet admin {{ {chain}; }}")
+    cluster.iptables()
+    assert cluster.list_open(cluster.entry) == ALL - {DB}
+
+
+@pytest.mark.parametrize("size", [100, 4_000])
+def test_datagrams_are_judged_and_arrive_once(cluster, size):
+    """The fragments of a copy must not mix with those of the original."""
+    cluster.iptables(f"-A DOCKER-USER {DROP_DB}")
+    closed, opened = (cluster.container.bind(p, socket.SOCK_DGRAM) for p in (PORT, ADMIN_TARGET))
+    client = cluster.router.bind(kind=socket.SOCK_DGRAM)
+    for letter in (b"a", b"b"):
+        client.sendto(letter * size, (cluster.entry.address, DB))
+        client.sendto(letter * size, (cluster.entry.address, ADMIN))
+        data, sender = opened.recvfrom(size)
+        assert data == letter * size
+        opened.sendto(letter, sender)
+        assert client.recvfrom(1) == (letter, (cluster.entry.address, ADMIN))
+    assert not select.select((closed, opened), (), (), 0)[0]
+
+
+def test_the_engines_default_address_holds_for_ports_without_one(cluster):
+    """A port that names an address keeps it."""
+    cluster.settings = {"ip": "127.0.0.1"}
+    cluster.iptables()
+    assert_works(*cluster.home.connect(cluster.container, "127.0.0.1", DB))
+    assert [cluster.list_open(node) for node in (cluster.home, cluster.entry)] == [{ADMIN}] * 2
+
+
+def test_input_guards_the_ports_of_an_engine_without_iptables(cluster):
+    """Docker's own are then sockets of the host. Rules in `DOCKER-USER` still hold."""
+    cluster.settings = {"iptables": False}
+    cluster.iptables(
+        "-P INPUT DROP",
+        "-A INPUT -p udp --dport 4790 -j ACCEPT",
+        f"-A INPUT -i eth0 -p tcp -m multiport --dports {WEB},{ADMIN},{IN_RANGE} -j ACCEPT",
+        f"-A DOCKER-USER -i eth0 -p tcp --dport {ADMIN_TARGET} -j DROP",
+    )
+    for node in (cluster.home, cluster.entry):
+        client, server = cluster.router.connect(cluster.container, node.address, WEB)
+        assert server.getpeername() == client.getsockname()
+        assert_works(client, server)
+    found = [cluster.list_open(node) for node in (cluster.home, cluster.entry)]
+    assert found == [{WEB, IN_RANGE}] * 2
+
+
+def test_without_tc_the_ports_close_and_the_node_reports_it(cluster, monkeypatch):
+    """It cannot tell which clients its rules allow."""
+    def run_without_tc(program, *arguments, **options):
+        if program == "tc":
+            raise FailedPrecondition("the program tc is not installed")
+        return run_tool(program, *arguments, **options)
+
+    monkeypatch.setattr(port_guard, "run_tool", run_without_tc)
+    cluster.iptables(f"-A DOCKER-USER {DROP_DB}")
+    assert cluster.list_open(cluster.entry) == set()
+    assert cluster.list_open(cluster.home) == ALL - {DB}
+    assert "closed through other nodes" in cluster.guard.problems[0]
