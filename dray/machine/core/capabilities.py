@@ -25,6 +25,7 @@ class Use(enum.Enum):
     ENCRYPTION = "encryption"
     USERSPACE_ENCRYPTION = "encryption on a kernel without WireGuard"
     IPV6 = "IPv6"
+    RESTRICTED_PORTS = "a node that restricts its published ports"
     FLOATING_ADDRESSES = "floating addresses"
     REPLICATION = "replicated volumes"
     BACKUPS = "backups"
@@ -176,6 +177,7 @@ _ROWS: Final = (
     ),
     Capability("ip6tables", (Use.IPV6,), "iptables", {"fedora": "iptables-nft"}),
     Capability("ip6tables-restore", (Use.IPV6,), "iptables", {"fedora": "iptables-nft"}),
+    Capability("tc", (Use.RESTRICTED_PORTS,), "iproute2", {"fedora": "iproute-tc"}),
     Capability("keepalived", (Use.FLOATING_ADDRESSES,), "keepalived"),
     Capability("rm", (Use.BASE,), "coreutils"),
     Capability("btrfs", _REPLICATION, "btrfs-progs", _BTRFS_PACKAGES, _NO_BTRFS),

@@ -24,7 +24,9 @@ _FALSE_FLAG_VALUES: Final = ("0", "f", "F", "false", "False", "FALSE")  # of Go'
 _ALL_ADDRESSES: Final = "0.0.0.0"  # noqa: S104 - compared, not bound
 _UPLINK_NAME: Final = re.compile(r"(?!dray|lo$)[\w.@+-]+", re.ASCII)
 _DOCKER_BRIDGE_NAME: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}")
-_DOCKER_RAW_RULE: Final = re.compile(r"-A PREROUTING -d \S+ ! -i \S+ .*-j DROP")
+_DOCKER_RAW_RULE: Final = re.compile(
+    rf"-A PREROUTING -d \S+ ! -i (\S+|(lo|{_DOCKER_BRIDGE_NAME.pattern}) .*) -j DROP"
+)
 # `iptables -S` shows the first three. firewalld accepts whatever was translated.
 _KNOWN_TABLE: Final = re.compile(
     rf"ip (filter|nat|raw|{DOCKER_NFT_TABLE})|inet firewalld|\S+ dray(_\w+)?"

@@ -196,6 +196,7 @@ def test_input_guards_the_ports_of_an_engine_without_iptables(cluster):
 
 def test_without_tc_the_ports_close_and_the_node_reports_it(cluster, monkeypatch):
     """It cannot tell which clients its rules allow."""
+
     def run_without_tc(program, *arguments, **options):
         if program == "tc":
             raise FailedPrecondition("the program tc is not installed")
