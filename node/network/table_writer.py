@@ -174,7 +174,9 @@ class TableWriter:
             DrayError: It was not written; what was there stands.
         """
         async with self._write_lock:
-            await self._worker.run(self._require_balancer().rebuild_table)
+            balancer = self._require_balancer()
+            await self._worker.run(balancer.set_port_policy, self._port_policy)
+            await self._worker.run(balancer.rebuild_table)
 
     async def write(self, change: Callable[[LoadBalancerTable], None] | None = None) -> None:
         """Change what the table should hold, and write everything that has changed.

@@ -6,7 +6,6 @@ See `core/table/admission.py`. The methods block and are called one at a time.
 from __future__ import annotations
 
 import contextlib
-import socket
 from dataclasses import replace
 from typing import Final
 
@@ -52,7 +51,7 @@ class PortGuard:
         """Return the policy for the table, once the filters for it are written.
 
         Raises:
-            DrayError: The host's routes cannot be read.
+            DrayError: The host's routes cannot be read, or `RETRY_LINK` cannot be created.
         """
         policy = replace(
             self._read_engine_policy(), has_rules=has_port_rules(observed, nft_listing)
@@ -60,7 +59,7 @@ class PortGuard:
         self.problems = ()
         if not policy.is_restricted:
             if self._written != ():
-                _remove_filters(keeps_link=False)
+                _remove_filters()
                 self._written = ()
             return policy
         all_tables = parse_routes(run_tool("ip", "-j", "-4", "route", "show", "table", "all"))
@@ -69,10 +68,14 @@ class PortGuard:
         # A filter stops working when its interface is made again.
         indexes = [observed.links[name].index for _, name in routes]
         wanted = (plan_filters(policy, routes, config.range_cidr), indexes)
+        if policy.passes_input and RETRY_LINK not in observed.links:
+            # It stays until the node leaves, since a table that names it cannot be written without.
+            run_tool("ip", "-batch", "-", text=_RETRY_LINK_COMMANDS)
         try:
             if TUNNEL_NAME in observed.links and not self._has_filters(wanted, policy):
                 self._written = None
-                _write_filters(wanted[0], needs_link=policy.passes_input)
+                _remove_filters()
+                run_tool("tc", "-batch", "-", text="\n".join(wanted[0]) + "\n")
                 self._written = wanted
         except DrayError as error:
             closed = "" if policy.passes_input else " through other nodes"
@@ -101,23 +104,7 @@ class PortGuard:
         return self._engine_policy
 
 
-def _write_filters(commands: list[str], *, needs_link: bool) -> None:
-    _remove_filters(keeps_link=needs_link)
-    if needs_link and not _has_link(RETRY_LINK):
-        run_tool("ip", "-batch", "-", text=_RETRY_LINK_COMMANDS)
-    run_tool("tc", "-batch", "-", text="\n".join(commands) + "\n")
-
-
-def _remove_filters(*, keeps_link: bool) -> None:
-    if not keeps_link and _has_link(RETRY_LINK):
-        run_tool("ip", "link", "delete", RETRY_LINK)
-    for name in filter(_has_link, (TUNNEL_NAME, RETRY_LINK)):
-        with contextlib.suppress(DrayError):  # it has no filters, or the host has no tc
+def _remove_filters() -> None:
+    for name in (TUNNEL_NAME, RETRY_LINK):
+        with contextlib.suppress(DrayError):  # there are none, or the host has no tc
             run_tool("tc", "qdisc", "delete", "dev", name, "clsact")
-
-
-def _has_link(name: str) -> bool:
-    try:
-        return socket.if_nametoindex(name) > 0
-    except OSError:  # there is none
-        return False

@@ -57,7 +57,7 @@ def test_containers_connect_despite_dockers_bridge_filter(cluster: Cluster) -> N
 def test_a_docker_user_drop_rule_blocks_published_ports_but_not_container_traffic(
     cluster: Cluster,
 ) -> None:
-    """Also for replicas on other nodes, and below the accepts that earlier releases wrote."""
+    """Also for its replica through other nodes, and below the accepts of earlier releases."""
     closed, opened, client = cluster.nodes
 
     def request(node: Node, timeout_s: float) -> set[str]:
@@ -71,7 +71,8 @@ def test_a_docker_user_drop_rule_blocks_published_ports_but_not_container_traffi
     try:
         wait_for(lambda: not closed.ask("diagnose").steps, "the old rules are gone", deadline_s=40)
         assert request(closed, 1.0) == set()
-        assert request(opened, 20.0) == set(cluster.boxes)
+        elsewhere = {name for name, box in cluster.boxes.items() if box.node is not closed}
+        wait_for(lambda: request(opened, 2.0) == elsewhere, "only they answer", deadline_s=40)
         tries = [("tcp", box.address, PORT, 100) for box in cluster.boxes.values()]
         for box in cluster.boxes.values():
             assert {outcome[0] for outcome in box.reach(tries, timeout_s=3.0)} == set(cluster.boxes)
