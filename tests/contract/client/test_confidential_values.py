@@ -190,9 +190,9 @@ async def test_a_run_from_files_has_its_values(tmp_path, monkeypatch):
         return 0
 
     monkeypatch.setattr("dray.cli.workflows.run.session.execute_run", record_run)
-    monkeypatch.chdir(tmp_path)
-    await asyncio.to_thread((tmp_path / "compose.yaml").write_text, WEB)
+    file = tmp_path / "compose.yaml"
+    await asyncio.to_thread(file.write_text, WEB)
     async with cluster() as made:
-        status, out, err = await run_command(made, "run", "-d", "web")
+        status, out, err = await run_command(made, "run", "-f", str(file), "-d", "web")
     assert (status, "hunter" in out + err) == (0, False)
     assert EnvVar("PAYMENTS_SK", "hunter") in specs[0].task.container.environment
