@@ -41,7 +41,7 @@ _FULL_DISK_HINT: Final = "free space there, or drain the node"
 
 
 class NodeCalls(Protocol):
-    """The API's calls that a node serves."""
+    """The API's calls about the nodes' images."""
 
     def inspect_images(
         self, node: str, query: ImageQuery, *, project: str
@@ -59,6 +59,10 @@ class NodeCalls(Protocol):
         self, node: str, image: ImageIdentity, archive: AsyncIterable[bytes], *, project: str
     ) -> LoadImageResponse:
         """Give a node an image, or a further name for one."""
+        ...
+
+    async def list_saved_images(self, project: str, service: str) -> set[str]:
+        """Return the images of a service's revisions that a backup target may have."""
         ...
 
 
@@ -109,6 +113,10 @@ class NodeImages:
             references, findings.registry_questions = findings.registry_questions, set()
             nodes = [node for node in findings.platforms if node not in silent]
             findings.in_registries |= await self._resolve(nodes, references)
+            while findings.backup_questions:
+                service = findings.backup_questions.pop()
+                saved = await self.as_scheduler.list_saved_images(self.project, service)
+                findings.in_backups[service] = saved
 
     async def _resolve(
         self, nodes: Sequence[str], references: Iterable[str]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -11,8 +13,10 @@ from dray.errors import NotFound, Unavailable
 from dray.images import full_name
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.image_records import TagPinsRecord
-from dray.scheduler.store.core.keys import tag_pins_key
+from dray.scheduler.store.core.keys import backup_target_key, tag_pins_key
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.scheduler.store.interface import Put
+from dray.views import BackupTargetSpec
 from tests.contract.client.image_world import in_world, open_world
 
 TAG = "example.com/app:latest"
@@ -248,3 +252,24 @@ async def test_up_fails_if_a_prune_has_taken_the_only_copy_of_an_image(world):
     assert "gets the image" not in error
     world.build(world.nodes[1], "web:latest", "rebuilt")
     assert await world.up() == ["rebuilt"]
+
+
+@in_world
+async def test_up_keeps_an_image_that_only_a_backup_target_has(world):
+    """That is the state of a restored cluster's jobs and stopped services."""
+    world.work_on(1)
+    world.build(world.nodes[1], "web:latest", "saved")
+    await world.write(web={"image": "web:latest"})
+    await world.up()
+    for engine in world.nodes.values():
+        engine.images.clear()
+    target = BackupTargetRecord("s3", BackupTargetSpec("s3://bucket"))
+    await world.made.write(Put(backup_target_key("s3"), encode(target)))
+    [record] = world.made.first.mirror.snapshot.services.values()
+    names = set(record.local_image_names)
+    backups = SimpleNamespace(list_names=AsyncMock(return_value=names))
+    world.made.first.environment.transfers.images.backups = backups
+    assert await world.run("up", "--detach") == 0
+    assert list(world.made.first.mirror.snapshot.services.values()) == [record]
+    names.clear()
+    assert "no node has web:latest any more" in await world.refuse()

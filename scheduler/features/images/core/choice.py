@@ -400,6 +400,8 @@ class _NameChoice:
             is_lost = True  # a node that is away may have it, but the client can send it again
         elif is_lost and deployed is not None:
             name = named.pinned_image.reference
+            if self._findings.may_be_saved(service.name, name):
+                return image
             text = (
                 f"no node has {name} any more, so {service.name} gets the image that the file names"
             )

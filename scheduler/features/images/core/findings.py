@@ -30,6 +30,8 @@ class Findings:
         in_registries: What the registries have reported, by reference.
         node_questions: The lookups that the rules wait for, by node.
         registry_questions: Likewise, the references.
+        in_backups: The references that a backup target may have, by service.
+        backup_questions: The services for which the rules wait to learn those.
     """
 
     def __init__(self, platforms: Mapping[str, str], *, has_all_nodes: bool) -> None:
@@ -40,6 +42,8 @@ class Findings:
         self.in_registries: dict[str, ImageInfo] = {}
         self.node_questions: dict[str, set[ImageLookup]] = {}
         self.registry_questions: set[str] = set()
+        self.in_backups: dict[str, Collection[str]] = {}
+        self.backup_questions: set[str] = set()
 
     def find_images(
         self, names: Sequence[str], nodes: Iterable[str] | None = None
@@ -67,6 +71,13 @@ class Findings:
             found = self.find_images(names, self.platforms)
         holders = {node: image for node, image in found.items() if image.image_id}
         return holders, not holders and self.has_all_nodes and len(found) == len(self.platforms)
+
+    def may_be_saved(self, service: str, reference: str) -> bool:
+        """Return whether a backup target may have a deployed service's image that no node has."""
+        if service not in self.in_backups:
+            self.backup_questions.add(service)
+            raise LookupNeededError
+        return reference in self.in_backups[service]
 
     def find_by_ids(
         self, reference: str, ids: Collection[tuple[str, str]]
@@ -102,7 +113,7 @@ class Findings:
 
     def raise_if_asked(self) -> None:
         """Raise `LookupNeededError` if a question has no response yet."""
-        if self.node_questions or self.registry_questions:
+        if self.node_questions or self.registry_questions or self.backup_questions:
             raise LookupNeededError
 
     def _require(self, questions: Iterable[tuple[str, ImageLookup]]) -> None:

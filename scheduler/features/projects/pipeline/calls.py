@@ -12,6 +12,7 @@ from dray.access.identity import Identity, parse_user_name
 from dray.api.v1 import cluster_pb2, spec_pb2, stream_pb2, types_pb2
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
 from dray.errors import DrayError
+from dray.images import is_sent
 from dray.model import VolumeSpec
 from dray.scheduler.access.core.permissions import Caller, Right
 from dray.scheduler.access.core.policy.enforcement import find_tenant
@@ -130,6 +131,17 @@ class SchedulerCalls:
             project=project, services=services, with_history=with_history
         )
         return await self.list_all(request, views.ListTasksResponse, "tasks")
+
+    async def list_saved_images(self, project: str, service: str) -> set[str]:
+        """Return the images of a service's revisions that a backup target may have."""
+        if not self.app.environment.mirror.snapshot.backup_targets:
+            return set()
+        request = cluster_pb2.ListRevisionsRequest(
+            project=project, service=service, with_image_check=True
+        )
+        reply = await self.list_all(request, views.ListRevisionsResponse, "revisions")
+        kept = (record for record in reply.revisions if record.revision not in reply.without_image)
+        return {name for record in kept if is_sent(name := record.spec.pinned_image.reference)}
 
     async def inspect_images(
         self, node: str, query: views.ImageQuery, *, project: str
