@@ -9,12 +9,17 @@ this module.
 from __future__ import annotations
 
 import ssl
+from ssl import create_default_context as create_strict_context  # noqa: TID251 - this wraps it
 from typing import Any
 
 
 def create_client_context(ca_pem: str = "") -> ssl.SSLContext:
     """Return a context that trusts these CAs, or without any those of the system. Blocks."""
-    context = ssl.create_default_context(cadata=ca_pem or None)  # noqa: TID251 - this wraps it
+    return _create_default_context(cadata=ca_pem or None)
+
+
+def _create_default_context(*args: Any, **options: Any) -> ssl.SSLContext:
+    context = create_strict_context(*args, **options)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
 
@@ -34,4 +39,4 @@ def configure_libraries() -> None:
         return context
 
     vars(connection)["create_urllib3_context"] = create_context
-    vars(ssl)["VERIFY_X509_STRICT"] = ssl.VERIFY_DEFAULT  # read by `create_default_context`
+    vars(ssl)["create_default_context"] = _create_default_context  # for mail, AMQP and XMPP

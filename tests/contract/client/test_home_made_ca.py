@@ -11,8 +11,10 @@ import ssl
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+from aiosmtpd.smtp import SMTP
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
@@ -99,6 +101,21 @@ async def test_an_alert_reaches_a_server_of_a_ca_that_the_system_trusts(server, 
     await send_message(f"jsons://localhost:{port}/", TEST_MESSAGE)
     with pytest.raises(FailedPrecondition, match="mismatch"):
         await send_message(f"https://127.0.0.1:{port}/", TEST_MESSAGE, "Webhook")
+
+
+async def test_a_mail_reaches_a_server_of_such_a_ca(tmp_path, monkeypatch):
+    """Apprise sends it without `requests`."""
+    ca, certificate = await asyncio.to_thread(create_certificates, tmp_path)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    await asyncio.to_thread(context.load_cert_chain, certificate)
+    monkeypatch.setenv("SSL_CERT_FILE", str(ca))
+    mailbox = Mock(spec=["handle_DATA"], handle_DATA=AsyncMock(return_value="250 OK"))
+    options = {"hostname": "t", "tls_context": context, "require_starttls": True}
+    loop = asyncio.get_running_loop()
+    async with await loop.create_server(lambda: SMTP(mailbox, **options), "127.0.0.1") as smtp:
+        port = smtp.sockets[0].getsockname()[1]
+        await send_message(f"mailtos://localhost:{port}?from=a@a.test&to=b@a.test", TEST_MESSAGE)
+    mailbox.handle_DATA.assert_awaited_once()
 
 
 @pytest.mark.parametrize("is_in_system", [False, True])
