@@ -45,13 +45,14 @@ from dray.deploy.submission import read_host
 from dray.errors import DrayError, UsageError
 from dray.files import DiskFiles
 from dray.model import LocalPlace
+lazy from dray.deploy.directories.checkout import CheckoutDirectories
+lazy from dray.deploy.directories.server_directories import check_server_directories
 lazy from dray.deploy.home_paths import find_home_mounts
 lazy from dray.deploy.mount_notes import list_mount_notes
 
 if TYPE_CHECKING:
     from dray.client import Client
     from dray.compose import Loaded, Problem
-    from dray.deploy.directories.checkout import CheckoutDirectories
     from dray.deploy.options import DeployOptions, DeployOutput
     from dray.model import ProjectSpec
     from dray.views import Node
@@ -251,9 +252,6 @@ async def resolve_local_mounts(
     )
     cluster = await _add_directory_facts(client, written.name, cluster, options)
     cluster = _add_requested_places(cluster, written, files, options)
-    from dray.deploy.directories.checkout import CheckoutDirectories
-    from dray.deploy.directories.server_directories import check_server_directories
-
     while True:  # until the nodes report nothing that changes the plan
         project = await asyncio.to_thread(
             mount_generated_files, loaded.project, loaded.config, files, cluster, kept_sources
