@@ -29,7 +29,7 @@ from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER, LABEL_VOLUME_PR
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.interface import Runtime
 from dray.node.volumes.directories import fetch_userns_offset
-from dray.tls import TlsFiles, read_authority
+from dray.tls import Tls, TlsFiles, read_authority
 from dray.utils import strict_path
 lazy from dray.scheduler.commands.core.rules.kept_secrets import list_kept_secrets
 lazy from dray.scheduler.state.core.lookup import services_of
@@ -176,6 +176,7 @@ async def _open_store(layout: HostLayout) -> AsyncIterator[tuple[Store, Sealer]]
     settings = await asyncio.to_thread(read_scheduler_settings, layout)
     key_file, ca, user = settings.secrets_key, settings.etcd_ca, settings.etcd_user
     sealer = Sealer(await asyncio.to_thread(read_keys, key_file) if key_file else None)
+    tls: Tls | None
     if ca and settings.etcd_cert and settings.etcd_key:
         tls = await asyncio.to_thread(TlsFiles(settings.etcd_cert, settings.etcd_key, ca).read)
     else:

@@ -85,10 +85,14 @@ def save_secret_files(layout: HostLayout, files: Mapping[str, SecretFile]) -> No
             if (old := read_secret_file(path)) and old.content != file.content:
                 path.rename(find_aside_path(path))
             write_file(path, file.content)
-            os.chown(path, file.uid, file.gid)
-            path.chmod(file.mode & 0o777)
+            _set_access(path, file)
         except OSError as error:
             raise FailedPrecondition(f"cannot write {path}: {error.strerror}") from error
+
+
+def _set_access(path: Path, model: SecretFile) -> None:
+    os.chown(path, model.uid, model.gid)
+    path.chmod(model.mode & 0o777)
 
 
 def add_secrets(plan: ExportPlan, loaded: Loaded, root: Path, saved: frozenset[str]) -> list[Path]:
@@ -110,8 +114,11 @@ def add_secrets(plan: ExportPlan, loaded: Loaded, root: Path, saved: frozenset[s
         name = next((name for name in names if name in saved), "")
         own, label = _read_for_compose(mount, secret, entry), f"secret {secret.key} of {service}"
         file = read_secret_file(root / name) if name else None
-        if file and own and name == names[1] and own.content == file.content:
-            continue  # no service has mounted it, so the saved owner and mode mean nothing
+        if file and own and name == names[1]:  # no service had it, so it was saved without an owner
+            if own.content == file.content:
+                continue
+            if entry.get("file"):
+                _set_access(root / name, own)
         if file and own and own.is_equivalent(file):
             duplicates.append(root / name)
         elif file:

@@ -41,7 +41,8 @@ WRITE: Final = (
     f"chown 70:71 /uploads {PATHS}; chmod 640 {PATHS}"
 )
 READ: Final = (
-    f"cat {PATHS} /run/secrets/db_password; ls -A /uploads; stat -c '%u:%g %a' /uploads {PATHS}"
+    f"cat {PATHS} /run/secrets/db_password /etc/hostname; ls -A /uploads; "
+    f"stat -c '%u:%g %a' /uploads {PATHS} /run/secrets/db_password"
 )
 
 
@@ -97,6 +98,7 @@ def test_compose_finds_the_data_that_was_written_on_another_node(lab_factory, is
     shop.directory = "/var/lib/docker/sites/shop"  # a file is imported only from Docker's mount
     for path, text in FILES.items():
         shop.write(path, text)
+    type_in(shop, "chown 72:73 db_password && chmod 640 db_password")
     lines = re.findall(r"^   (d(?:ray|ocker) .*)", GUIDE.read_text(), re.MULTILINE)
     *with_cluster, export, start = lines
     with machines(lab) as made:
@@ -115,6 +117,7 @@ def test_compose_finds_the_data_that_was_written_on_another_node(lab_factory, is
         type_in(shop, "printf second | dray secrets set shop/db_password")
         expected = type_in(shop, f'dray exec db -- sh -c "{READ}"')
         assert (expected.count("host2"), "second" in expected) == (4, True)
+        assert expected.endswith("72:73 440\n")
         type_in(shop, export, status=1)
         for line in with_cluster:
             output = type_in(shop, line)

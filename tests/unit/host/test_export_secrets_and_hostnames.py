@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -84,6 +85,14 @@ def test_a_secret_that_the_project_has_needs_no_copy(layout, source, mode):
     write_file(layout.root / "same", b"current", 0o600)
     plan, duplicates = export(layout, source, {NAME: replace(SAVED, mode=mode)})
     assert (plan.override, plan.notes, duplicates) == ({}, [], [locate_secrets(layout) / NAME])
+
+
+def test_a_secret_of_a_removed_project_gets_the_mode_of_the_projects_file(layout):
+    """After `dray down` the cluster has only its value."""
+    write_file(layout.root / "old", b"old", 0o400)
+    name = name_secret_file("shop", "key")
+    plan, _ = export(layout, {"file": "old"}, {name: replace(SAVED, mode=0o444)})
+    assert read_secret_file(Path(plan.override["secrets"]["key.db.1"]["file"])) == SAVED
 
 
 def test_a_secret_that_was_not_saved_is_never_passed_over(layout):

@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from dray.compose import Loaded, Position, Problem, Rejected, SecretResolver, load
+from dray.compose import Loaded, LoadRequest, Position, Problem, Rejected, SecretResolver, load
 from dray.compose.parse.tree import mark_at
 from dray.compose.stored_secrets import list_other_refusals
 from dray.compose.types import KeyPath
@@ -51,25 +51,7 @@ def convert_bundle(
         InvalidRequest: The bundle or its files have errors.
     """
     files = BundleFiles(bundle)
-    selection = FileSelection(
-        files=bundle.compose_files,
-        project_name=bundle.project_name,
-        project_directory=bundle.project_directory,
-        env_files=bundle.env_files,
-        profiles=bundle.profiles,
-        allow_ignored=bundle.allow_ignored,
-    )
-    try:
-        request = build_load_request(selection, bundle.variables, ROOT, files, resolver)
-    except UsageError as error:
-        raise InvalidCompose(strip_root(error.message)[:_MESSAGE_LENGTH_MAX]) from None
-    except DrayError as error:  # an env file cannot be decrypted
-        error.message = strip_root(error.message)
-        raise
-    directory = request.project_directory or posixpath.dirname(request.files[0])
-    # Without it, `${PWD}/etc` would mount the node's /etc.
-    variables = dict(request.environment) | {"PWD": directory}
-    request = dataclasses.replace(request, environment=tuple(sorted(variables.items())))
+    request, directory = _build_request(bundle, files, resolver)
     loaded = load(request, files, resolver)
     if isinstance(loaded, Rejected):
         raise _build_error(loaded.problems)
@@ -109,6 +91,31 @@ def convert_bundle(
     )
     project = _keep_built_images(resolved, deployed, bundle.pull)
     return LoadedBundle(project, submission, dict(_list_positions(loaded.config, ())), shipments)
+
+
+def _build_request(
+    bundle: ComposeBundle, files: BundleFiles, resolver: SecretResolver | None
+) -> tuple[LoadRequest, str]:
+    """Return what to load, and the project directory."""
+    selection = FileSelection(
+        files=bundle.compose_files,
+        project_name=bundle.project_name,
+        project_directory=bundle.project_directory,
+        env_files=bundle.env_files,
+        profiles=bundle.profiles,
+        allow_ignored=bundle.allow_ignored,
+    )
+    try:
+        request = build_load_request(selection, bundle.variables, ROOT, files, resolver)
+    except UsageError as error:
+        raise InvalidCompose(strip_root(error.message)[:_MESSAGE_LENGTH_MAX]) from None
+    except DrayError as error:  # an env file cannot be decrypted
+        error.message = strip_root(error.message)
+        raise
+    directory = request.project_directory or posixpath.dirname(request.files[0])
+    # Without it, `${PWD}/etc` would mount the node's /etc.
+    variables = dict(request.environment) | {"PWD": directory}
+    return dataclasses.replace(request, environment=tuple(sorted(variables.items()))), directory
 
 
 def _find_client_only_settings(loaded: Loaded) -> Iterator[Problem]:
