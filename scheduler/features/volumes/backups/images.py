@@ -93,6 +93,7 @@ class ImageBackups:
                 await self._save_one(job, (name, platform), candidates)
             except DrayError as error:
                 self._activity.note_failure(target.name, error)
+                await self._note_damage(target, error)
                 errors[name] = error
             else:
                 self._names_by_url.setdefault(job.url, set()).add(name)
@@ -188,11 +189,16 @@ class ImageBackups:
             try:
                 await self._repositories.run(node, job, lambda _: None)
             except DrayError as error:
-                if has_failure(error, Failure.DAMAGED):
-                    await self._results.record_damage(target, error.message, chosen.snapshot_id)
+                await self._note_damage(target, error, chosen.snapshot_id)
                 raise
         self._environment.log.info("image loaded", node=node.name, image=name, target=target.name)
         return True
+
+    async def _note_damage(
+        self, target: BackupTargetRecord, error: DrayError, snapshot_id: str = ""
+    ) -> None:
+        if has_failure(error, Failure.DAMAGED):
+            await self._results.record_damage(target, error.message, snapshot_id)
 
     async def list_names(self) -> set[str]:
         """Return the names of the saved images, as the targets were last seen to have them.
