@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import replace
 from typing import Final
@@ -18,8 +17,8 @@ from dray.errors import (
     ResourceExhausted,
     Unavailable,
 )
-from dray.image_archive import compute_chain_ids, count_held_layers, omit_held_layers
-from dray.images import HELD_LAYERS_KEY, has_same_content, reference_for_copied_image, registry_of
+from dray.image_archive import compute_chain_ids, count_held_layers
+from dray.images import HELD_LAYERS_KEY, has_same_content, registry_of
 from dray.model import ImageOptions, PullPolicy
 from dray.node.agent.tasks.images import PlatformChecker
 from dray.node.daemon.node import Feature, Node
@@ -27,13 +26,13 @@ from dray.node.features.images.emulation import find_emulated_architectures
 from dray.node.features.images.tags import move_tag
 from dray.node.runtime.core.images import parse_credentials
 from dray.node.runtime.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
+from dray.node.runtime.image_export import export_image
 from dray.node.runtime.interface import (
     PullProgress,
     PullResult,
     RefusalKind,
     Refused,
     RegistryCredentials,
-    Runtime,
 )
 from dray.node.runtime.project_images import ImageStore, ProjectImages, find_by_name_or_content
 from dray.node.session.relays import Relay, make_unsupported_error
@@ -65,7 +64,6 @@ _PERMANENT_ERRORS: Final[dict[RefusalKind, type[DrayError]]] = {
 """Permanent errors: every node gets them until the user fixes the name or credentials."""
 
 CONCURRENT_LOOKUPS_MAX: Final = 8
-LOOKUP_TIMEOUT_S: Final = 10.0  # before a copy; after it the leader asks the next node
 
 
 def declare_images() -> Feature:
@@ -262,34 +260,6 @@ async def _resolve_in_registry(runtime: ImageStore, lookup: ImageLookup) -> Imag
     if isinstance(layers, Refused):
         return ImageInfo(digests=(digest,), problem=layers.message)
     return ImageInfo(digests=(digest,), layers=layers)
-
-
-async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[bytes]:
-    """Yield a local image, pulled or copied, as an archive without tags and held layers.
-
-    Raises:
-        NotFound: The node lacks it.
-        Unavailable: Its engine does not respond.
-    """
-    try:
-        async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-            image = await find_by_name_or_content(runtime, lookup)
-            if not image.image_id and not lookup.image_id:
-                copy = replace(lookup, reference=reference_for_copied_image(lookup.reference))
-                image = await runtime.inspect_image(copy)
-    except TimeoutError:
-        raise Unavailable(f"a Docker Engine did not respond for {LOOKUP_TIMEOUT_S:g} s") from None
-    if not image.image_id:
-        raise NotFound(f"there is no image {lookup.reference} on this node")
-
-    async def save() -> AsyncGenerator[bytes]:
-        async with runtime.save_image(image.image_id) as pieces:
-            async for piece in pieces:
-                yield piece
-
-    async with contextlib.aclosing(omit_held_layers(save, frozenset(lookup.held_chains))) as pieces:
-        async for piece in pieces:
-            yield piece
 
 
 async def receive_image(

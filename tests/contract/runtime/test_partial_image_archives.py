@@ -9,7 +9,8 @@ from dataclasses import replace
 import pytest
 
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
-from dray.node.features.images.feature import export_image, receive_image
+from dray.node.features.images.feature import receive_image
+from dray.node.runtime.image_export import export_image
 from dray.node.runtime.project_images import ProjectImages
 from dray.views import ImageIdentity, ImageLayers, ImageLookup
 from tests.contract.runtime.rig import Rig

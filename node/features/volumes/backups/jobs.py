@@ -33,7 +33,6 @@ from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.machine.disk_space import free_bytes_min
 from dray.names import TaskId
 from dray.node.agent.agent import Agent
-from dray.node.features.images.feature import export_image
 from dray.node.features.volumes.backups.context import JobContext, ScratchDirectories
 from dray.node.features.volumes.backups.health_check import (
     check_restored_data,
@@ -41,6 +40,7 @@ from dray.node.features.volumes.backups.health_check import (
     remove_leftover_containers,
 )
 from dray.node.features.volumes.backups.save import back_up_volumes
+from dray.node.runtime.image_export import export_image
 from dray.node.runtime.interface import Runtime
 from dray.node.session.relays import make_unsupported_error
 from dray.node.volumes.pool.runtime import locate_scratch

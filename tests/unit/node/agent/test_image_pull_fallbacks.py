@@ -28,9 +28,9 @@ from dray.node.agent.agent import AgentDependencies
 from dray.node.agent.core.container_request import build_container_request
 from dray.node.agent.tasks.contents import Content, ContentFileStore
 from dray.node.agent.tasks.images import TaskImageProvider
-from dray.node.features.images import feature
-from dray.node.features.images.feature import export_image
+from dray.node.runtime import image_export
 from dray.node.runtime.docker.pull import retry_with_node_login
+from dray.node.runtime.image_export import export_image
 from dray.node.runtime.interface import (
     ContainerNetwork,
     CreateResult,
@@ -99,7 +99,7 @@ async def test_an_image_export_times_out_on_a_hung_engine(monkeypatch) -> None:
     """The leader may not know of the hang yet, and asks the next node after this error."""
     runtime = a_runtime(PINNED)
     monkeypatch.setattr(runtime, "inspect_image", lambda _: asyncio.Event().wait())
-    monkeypatch.setattr(feature, "LOOKUP_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(image_export, "LOOKUP_TIMEOUT_S", 0.0)
     with pytest.raises(Unavailable, match="did not respond"):
         await anext(export_image(runtime, ImageLookup(PINNED)))
 
