@@ -159,7 +159,9 @@ def _choose_owner(
 ) -> FileMount:
     if mount.uid or mount.gid:
         return mount
-    local = replace(mount, uid=str(file.uid), gid=str(file.gid)) if file else mount
+    local = mount  # root's: a public file is then the same from every checkout
+    if file and (not is_public(mount.mode) or (file.is_chosen and (file.uid or file.gid))):
+        local = replace(mount, uid=str(file.uid), gid=str(file.gid))
     if file and file.is_chosen and not (is_public(file.mode) or is_public(mount.mode)):
         is_same = previous and (previous.uid or "0", previous.gid or "0") == (local.uid, local.gid)
         if not is_same:

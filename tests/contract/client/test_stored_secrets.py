@@ -273,3 +273,5 @@ async def test_a_leaving_manager_reads_other_hosts_secrets_only_if_it_is_the_las
         expected = {"shop/web@password": (b"hunter2", 0o400), "shop/@spare": (b"unused", 0o444)}
         assert await read(manager.node_id) == await read("other", "shop") == expected
         assert await read("other") == {}
+        await client.remove_project("shop")
+        assert (await read(manager.node_id))["shop/@password"] == (b"hunter2", 0o444)

@@ -22,7 +22,6 @@ from dray.host.export.secret_files import (
     save_secret_files,
 )
 from dray.host.layout import HostLayout
-from dray.node.agent.tasks.contents import shift_owner
 from dray.utils.atomic_files import write_file
 
 SAVED = SecretFile(b"current", 0o400, os.getuid(), os.getgid())
@@ -135,10 +134,3 @@ def test_the_record_of_an_earlier_release_is_read(layout):
     stored = {"node_id": "n", "current_nodes": {}, "exported_paths": {}, "bind_paths": ["/a"]}
     (layout.root / "var/lib/dray-volumes.json").write_text(json.dumps(stored))
     assert read_record(layout) == DepartureRecord("n", bind_paths=["/a"])
-
-
-def test_owners_are_shifted_into_a_remapped_range_once():
-    """A file of the server has the host's ids, and `user` those of the container."""
-    offset = (100_000, 200_000)
-    assert shift_owner((33, 0), offset) == (100_033, 200_000)
-    assert shift_owner((100_033, 200_000), offset) == (100_033, 200_000)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import os
 from types import SimpleNamespace
 
 import pytest
@@ -204,3 +205,18 @@ async def test_the_plan_of_an_import_lists_each_local_path_with_its_place(tmp_pa
     assert view.table().rows[0][3] == (
         "./app.ini (volume), ./conf (server), ./data (volume), ./etc (volume), ./etc/state (volume)"
     )
+
+
+@pytest.mark.parametrize("has_checkout", [True, False])
+async def test_a_secret_has_the_owner_and_mode_of_the_servers_file(
+    tmp_path, monkeypatch, has_checkout
+):
+    """Neither the checkout's file nor the service's user changes what the container has."""
+    text = "name: shop\nservices: {web: {image: web, user: '4321', secrets: [key]}}\n"
+    for files in (SERVER, CHECKOUT):
+        monkeypatch.setitem(files, "compose.yaml", text + "secrets: {key: {file: app.ini}}")
+    await asyncio.to_thread(write_files, tmp_path / "server", SERVER)
+    await asyncio.to_thread((tmp_path / "server/app.ini").chmod, 0o640)
+    _, paths = await resolve(tmp_path, has_checkout=has_checkout, volumes_root=str(tmp_path))
+    (mount,) = paths.project.services[0].task.container.secrets
+    assert (mount.uid, mount.mode) == (str(os.getuid()), 0o440)

@@ -43,13 +43,14 @@ def test_on_the_server_a_file_keeps_its_owner_and_mode():
     access, warning = deploy(SERVER, user="33")
     assert (access, "user 33 may not read it" in warning) == (PRIVATE, True)
     assert deploy(SERVER, user="33:71") == (PRIVATE, "")
-    assert deploy(FileAccess(0o644, is_chosen=True), PRIVATE)[0] == ("0", "0", 0o444)
+    assert deploy(FileAccess(0o644, 5, 6, is_chosen=True), PRIVATE)[0] == ("5", "6", 0o444)
 
 
 def test_after_an_upgrade_only_a_private_or_executable_file_changes():
     """Earlier releases have mounted every file with 0444."""
     for file in (CI, GIT, FileAccess(0o664, 5, 5, is_chosen=True)):
         assert deploy(file, OPEN) == (OPEN, "")
+    assert deploy(CI) == (OPEN, "")
     access, warning = deploy(SERVER, OPEN)
     assert (access, "only that owner and root" in warning) == (PRIVATE, True)
     assert deploy(FileAccess(0o555), OPEN)[0][2] == 0o555
