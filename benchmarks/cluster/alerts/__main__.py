@@ -135,10 +135,9 @@ def main() -> int:
         made.form(3)
         operator, host = Operator(made), lab.switch_address
         try:
-            operator.dray("alert", "add", f"http://{host}:{receiver.HTTP_PORT}/")
-            operator.dray(
-                "alert", "add", f"mailto://{host}:{receiver.SMTP_PORT}?from=a@b.test&to=c@b.test"
-            )
+            operator.dray("alert", "add", f"http://{host}:{receiver.HTTP_PORT}/", "--logs")
+            mail_url = f"mailto://{host}:{receiver.SMTP_PORT}?from=a@b.test&to=c@b.test"
+            operator.dray("alert", "add", mail_url, "--logs")
             operator.dray("alert", "test")
             operator.take_messages("test")
             operator.up("many", {f"s{n}": place("worker", 5) for n in range(arguments.tasks // 5)})
