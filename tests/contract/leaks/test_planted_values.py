@@ -140,7 +140,7 @@ async def test_planted_values_are_found_only_where_they_may_be_shown(
         found |= {(reading.door, reading.user, mark) for mark in marks}
         leaked = marks - reading.list_allowed()
         leaks |= {(reading.door, reading.user, reading.asks, mark.name) for mark in leaked}
-    assert sorted(leaks) == []
+    assert not leaks, "\n".join(map(str, sorted(leaks)))
 
     expected = {("alert with logs", "", Planted.LOG_LINE)}
     for shown, users, marks in (
@@ -149,4 +149,4 @@ async def test_planted_values_are_found_only_where_they_may_be_shown(
         (LOG_DOORS, READERS, LOGGED),
     ):
         expected |= {(door, user, mark) for door in shown for user in users for mark in marks}
-    assert sorted(expected - found) == []
+    assert not expected - found, "\n".join(map(str, sorted(expected - found)))
