@@ -218,6 +218,7 @@ def _record_volumes(
         record = DepartureRecord(node.node_id)
     if facts.is_known:
         record.current_nodes, record.bind_paths = facts.current_nodes, facts.bind_paths
+        record.hostnames = facts.hostnames | record.hostnames  # for services that ran elsewhere
     else:
         add_retired_paths(record, node.data_dir)
     write_record(layout, record)

@@ -21,6 +21,7 @@ from dray.model import (
     NetworkMode,
     ProjectSpec,
     ServiceSpec,
+    StringMap,
     is_everywhere,
     is_in_engine,
 )
@@ -142,6 +143,11 @@ def plan_export(
         for source, volume in sorted(unused.items())
     )
     return plan
+
+
+def index_hostnames(names_by_slot: StringMap) -> dict[str, str]:
+    """Return an import's host names by service, given "SERVICE.SLOT"; the first slot's wins."""
+    return {slot.rpartition(".")[0]: name for slot, name in reversed(names_by_slot)}
 
 
 def add_hostnames(

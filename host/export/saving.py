@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.errors import DrayError
+from dray.host.export.core import index_hostnames
 from dray.host.export.secret_files import (
     SecretFile,
     name_secret_file,
@@ -139,8 +140,9 @@ async def add_stored(
         owner = shift_owner(parse_owner(mount), offset if is_remapped else (0, 0))
         found.secrets[name] = SecretFile(content, mount.mode, *owner)
     for project, takeover in snapshot.takeovers.items():
-        for slot, hostname in takeover.hostnames if is_wanted(project) else ():
-            found.hostnames.setdefault(project, {}).setdefault(slot.rpartition(".")[0], hostname)
+        if takeover.hostnames and is_wanted(project):
+            imported = index_hostnames(takeover.hostnames)
+            found.hostnames[project] = imported | found.hostnames.get(project, {})
 
 
 def _list_stored_secrets(

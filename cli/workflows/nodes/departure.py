@@ -13,7 +13,7 @@ from dray.cli.base.context import Context
 from dray.cli.workflows.storage.inventory import fetch_inventory
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.errors import DrayError
-from dray.host.export.core import LeftVolume, name_source
+from dray.host.export.core import LeftVolume, index_hostnames, name_source
 from dray.views import StorageAnswer
 
 _TIMEOUT_S: Final = 20.0
@@ -28,12 +28,14 @@ class VolumeFacts:
         current_nodes: The other nodes that have current data, by project and source.
         bind_paths: The paths of this node that services write to without a volume.
         mounts: Texts such as "db:/data", by project and source.
+        hostnames: Those that services have kept from an import, by project and service.
     """
 
     is_known: bool = False
     current_nodes: dict[str, dict[str, str]] = field(default_factory=dict)
     bind_paths: list[str] = field(default_factory=list)
     mounts: dict[tuple[str, str], list[str]] = field(default_factory=dict)
+    hostnames: dict[str, dict[str, str]] = field(default_factory=dict)
 
 
 async def fetch_volume_facts(context: Context, cluster_id: str, node_name: str) -> VolumeFacts:
@@ -51,6 +53,11 @@ async def fetch_volume_facts(context: Context, cluster_id: str, node_name: str) 
                 for mount in spec.task.container.mounts:
                     targets = facts.mounts.setdefault((project, mount.source), [])
                     targets.append(f"{spec.name}:{mount.target}")
+            own = storage.get(node_name, StorageAnswer())
+            for project in sorted({project for project, _ in _list_current_sources(own)} - {""}):
+                takeover = (await client.get_takeover(project)).takeover
+                if takeover and takeover.hostnames:
+                    facts.hostnames[project] = index_hostnames(takeover.hostnames)
     return facts
 
 
