@@ -27,6 +27,7 @@ from tests.support.servers.restic import (
     PASSWORD,
     S3_KEYS,
     back_up,
+    build_bundled_restic,
     create_repository,
     open_repository,
     restore,
@@ -35,6 +36,8 @@ from tests.support.servers.restic import (
     run_sshd,
     write_snapshot,
 )
+
+pytestmark = pytest.mark.timeout(3600)  # the first run compiles restic
 
 TIERS = (
     "last=14,within=24h,daily=15,weekly=10,monthly=14",
@@ -47,9 +50,9 @@ TIERS = (
 
 
 @pytest.fixture(autouse=True)
-def _current_restic(monkeypatch):
+def _bundled_restic(monkeypatch):
     """Debian's restic does not yet keep the oldest backup for a tier with periods to spare."""
-    monkeypatch.setenv("PATH", str(upstream.build("restic-0.18")), prepend=os.pathsep)
+    monkeypatch.setenv("PATH", str(build_bundled_restic()), prepend=os.pathsep)
 
 
 def test_tiers_keep_what_restic_forget_keeps(tmp_path):
@@ -84,7 +87,6 @@ def repository(request, tmp_path):
         yield open_repository(tmp_path, create_repository(tmp_path / "repository"))
 
 
-@pytest.mark.timeout(900)
 def test_yesterdays_and_last_months_backups_are_restored_after_expiry(tmp_path, repository):
     """A backup takes about a second, so only a sample of the year's hours gets one."""
     hours = list_hourly_times(0, 400)

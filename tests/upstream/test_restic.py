@@ -7,13 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from dray.bundle.builder.go_programs import build_go_programs
-from dray.bundle.builder.go_toolchain import find_local_platform
-from dray.bundle.builder.workspace import Workspace
 from tests.lab import upstream
 from tests.support.servers.restic import (
     S3_KEYS,
     back_up,
+    build_bundled_restic,
     fail,
     open_repository,
     restore,
@@ -53,11 +51,7 @@ def test_current_restic_restores_an_s3_backup_made_by_debians_restic(
 @pytest.mark.parametrize("source", ["bundle", "restic-0.18"])
 def test_a_restic_that_can_repair_passes_the_tests_of_damage(monkeypatch, source):
     """Debian's cannot, so the integration layer tests only its refusal. 0.18 is the oldest."""
-    if source == "bundle":
-        modules = build_go_programs(Workspace(os.environ, print), find_local_platform()[1])
-        directory = next(path for module in modules for path in module.glob("bin"))
-    else:
-        directory = upstream.build(source)
+    directory = build_bundled_restic() if source == "bundle" else upstream.build(source)
     monkeypatch.setenv("PATH", str(directory), prepend=os.pathsep)
     tests = Path(__file__).parents[1] / "integration/restic/test_damage.py"
     subprocess.run((sys.executable, "-m", "pytest", tests), check=True)

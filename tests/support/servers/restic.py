@@ -14,6 +14,9 @@ from pathlib import Path
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
+from dray.bundle.builder.go_programs import build_go_programs
+from dray.bundle.builder.go_toolchain import find_local_platform
+from dray.bundle.builder.workspace import Workspace
 from dray.errors import DrayError
 from dray.restic.access import RepositoryAccess
 from dray.restic.repository import Repository
@@ -24,6 +27,12 @@ TUNNEL = ("rclone", "--config=/dev/null", "serve", "restic", "--stdio")
 S3_KEYS = {"s3_access_key": "access-1", "s3_secret_key": "secret-1"}
 _S3_PORT = 23_810  # and the next three; SeaweedFS also listens 10,000 above each
 _MASTER_KEY = bytes(range(48)) + bytes([4] * 16)  # AES key, then the MAC's k and r
+
+
+def build_bundled_restic() -> Path:
+    """Return the directory with the bundle's restic; the first call compiles it."""
+    modules = build_go_programs(Workspace(os.environ, print), find_local_platform()[1])
+    return next(path.parent for module in modules for path in module.glob("bin/restic"))
 
 
 def create_repository(directory: Path, password: str = PASSWORD) -> Path:
