@@ -8,7 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 from dray.errors import InvalidRequest
 from dray.model import Retention
-from dray.model.retention import DEFAULT_RETENTION, KEEP_COUNT_MAX
+from dray.model.retention import (
+    DEFAULT_KEEP_COUNT,
+    DEFAULT_RETENTION,
+    KEEP_COUNT_MAX,
+    resolve_retention,
+)
 from dray.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
@@ -37,16 +42,17 @@ def find_retention_problem(count: int, tiers: Retention | None) -> str:
 
 def read_default_retention(defaults: ProtectionDefaults) -> Retention | None:
     """Return the retention that protection defaults set; there, a count of 14 was written too."""
-    if defaults.backup_keep_tiers is None and defaults.backup_keep is not None:
-        return Retention(defaults.backup_keep)
-    return defaults.backup_keep_tiers
+    count, tiers = defaults.backup_keep, defaults.backup_keep_tiers
+    if tiers is not None or count is None:
+        return tiers
+    return Retention(count) if count == DEFAULT_KEEP_COUNT else resolve_retention(count, None)
 
 
 def write_default_retention(
     defaults: ProtectionDefaults, retention: Retention
 ) -> ProtectionDefaults:
     """Return protection defaults that set a retention."""
-    if retention.is_count:
+    if retention.is_count and retention.last != KEEP_COUNT_MAX:
         return replace(defaults, backup_keep=retention.last, backup_keep_tiers=None)
     return replace(defaults, backup_keep=KEEP_COUNT_MAX, backup_keep_tiers=retention)
 

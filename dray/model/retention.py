@@ -2,11 +2,12 @@
 
 A message has a count, and optional tiers that override it. Release 904913595 knows only the count,
 and stores 14 for the default. So a count of 14 alone means the default, which includes the last 14.
+It drops the tiers when it rewrites a record, which leaves a count of 1,000 alone.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 DEFAULT_KEEP_COUNT: Final = 14
@@ -47,11 +48,16 @@ class Retention:
 # The current period counts as one, and a period's backup is from its end. So it takes these counts
 # to always reach back two weeks, eight weeks and a year.
 DEFAULT_RETENTION: Final = Retention(DEFAULT_KEEP_COUNT, 86_400.0, daily=15, weekly=10, monthly=14)
+_RETENTION_BY_BARE_COUNT: Final = {
+    DEFAULT_KEEP_COUNT: DEFAULT_RETENTION,
+    # The dropped tiers are unknown, and 1,000 hourly backups would displace every monthly one.
+    KEEP_COUNT_MAX: replace(DEFAULT_RETENTION, last=KEEP_COUNT_MAX, monthly=KEEP_COUNT_MAX),
+}
 
 
 def resolve_retention(count: int, tiers: Retention | None) -> Retention:
     """Return what a message's count and tiers keep."""
-    return tiers or (DEFAULT_RETENTION if count == DEFAULT_KEEP_COUNT else Retention(count))
+    return tiers or _RETENTION_BY_BARE_COUNT.get(count, Retention(count))
 
 
 def split_retention(retention: Retention) -> tuple[int, Retention | None]:
@@ -59,5 +65,5 @@ def split_retention(retention: Retention) -> tuple[int, Retention | None]:
     if retention == DEFAULT_RETENTION:
         return DEFAULT_KEEP_COUNT, None
     if retention.is_count and retention.last:
-        return retention.last, retention if retention.last == DEFAULT_KEEP_COUNT else None
+        return retention.last, retention if retention.last in _RETENTION_BY_BARE_COUNT else None
     return KEEP_COUNT_MAX, retention  # a release that ignores or drops the tiers deletes the least

@@ -15,6 +15,7 @@ import shutil
 import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -27,6 +28,8 @@ REPAIR_VERSION: Final = (0, 18)  # its `check` names the damaged packs in JSON
 PACKS_MAX: Final = 64  # of about 16 MiB, which stay on the node; with more, the storage is failing
 LOCK_ATTEMPTS_MAX: Final = 120  # of 30 s each, while backups run
 _REPAIR_ROUNDS_MAX: Final = 2  # a damaged index hides damaged packs
+_LISTING_ROUNDS_MAX: Final = 100
+_SNAPSHOTS_PER_CALL_MAX: Final = 5_000
 _PACK_PROBLEM_PATTERN: Final = r'"message":"(pack [0-9a-f]+|download error|check successful on)'
 _LOST_DATA_PATTERN: Final = r"  (file|dir) .*: (removed missing|replaced with empty|not readable)"
 _MANUAL_REPAIR_HINT: Final = (
@@ -73,24 +76,45 @@ async def repair_repository(runner: Runner, cache_directory: str) -> None:
         raise FailedPrecondition(f"it stays damaged: {findings.problem}", hint=_MANUAL_REPAIR_HINT)
 
 
-async def list_damaged_snapshots(runner: Runner) -> set[str] | None:
-    """Return the short ids of the snapshots with data that the index lacks; None: it is unknown."""
-    if await runner.read_version() < REPAIR_VERSION:
-        return None
-    current, changed, is_data_lost = "", set[str](), False
+async def list_damaged_snapshots(runner: Runner, snapshot_ids: Sequence[str]) -> set[str]:
+    """Return those of some snapshots that need data that the index lacks.
+
+    restic reports a loss once for all snapshots that share a directory, and it would also rewrite
+    whole snapshots that an older version has encoded differently. So it is asked again about those
+    that it would rewrite without giving a reason.
+    """
+    damaged: set[str] = set()
+    for batch in batched(snapshot_ids, _SNAPSHOTS_PER_CALL_MAX, strict=False):
+        undecided = set(batch)
+        for _ in range(_LISTING_ROUNDS_MAX):
+            lacking, rewritten = await _preview_rewrite(runner, undecided)
+            damaged |= lacking
+            undecided = rewritten - lacking if lacking else set()
+            if not undecided:
+                break
+        damaged |= undecided  # so many share a damaged directory
+    return damaged
+
+
+async def _preview_rewrite(runner: Runner, snapshot_ids: set[str]) -> tuple[set[str], set[str]]:
+    """Return the snapshots for which restic reports a loss, and those that it would rewrite."""
+    current, lacking, rewritten = "", set[str](), set[str]()
 
     def read_line(line: str) -> None:
-        nonlocal current, is_data_lost
+        nonlocal current
         if match := re.match(r"snapshot ([0-9a-f]{8})", line):
             current = match[1]
         elif line.startswith(("would save new snapshot", "would delete empty snapshot")):
-            changed.add(current)
-        elif re.match(_LOST_DATA_PATTERN, line):  # printed once for all snapshots that share it
-            is_data_lost = True
+            rewritten.add(current)
+        elif re.match(_LOST_DATA_PATTERN, line):
+            lacking.add(current)
 
-    arguments = ("--no-lock", "repair", "snapshots", "--dry-run")
+    arguments = ("--no-lock", "repair", "snapshots", "--dry-run", *sorted(snapshot_ids))
     await runner.run_once(Call(arguments, on_line=read_line))
-    return changed if is_data_lost else set()
+    return (
+        {snapshot_id for snapshot_id in snapshot_ids if snapshot_id[:8] in lacking},
+        {snapshot_id for snapshot_id in snapshot_ids if snapshot_id[:8] in rewritten},
+    )
 
 
 async def _check(runner: Runner, cache_directory: str) -> _Findings:

@@ -24,7 +24,7 @@ from dray.restic.access import RepositoryAccess
 from dray.restic.failures import Failure, find_failure, has_failure
 from dray.restic.location import LocationKind
 from dray.restic.output import Output, Progress
-from dray.restic.repair import list_damaged_snapshots, repair_repository
+from dray.restic.repair import REPAIR_VERSION, list_damaged_snapshots, repair_repository
 from dray.restic.runner import Call, Runner
 from dray.restic.snapshots import SNAPSHOT_ID_PATTERN, BackupSummary, Snapshot
 from dray.restic.streams import read_output, run_with_input
@@ -180,10 +180,11 @@ class Repository:
 
     async def list_damaged(self) -> list[str] | None:
         """Return the snapshots that lack data after a repair; None: restic is too old to tell."""
-        if (prefixes := await list_damaged_snapshots(self._runner)) is None:
+        if await self._runner.read_version() < REPAIR_VERSION:
             return None
-        snapshot_ids = (snapshot.snapshot_id for snapshot in await self._read_snapshots())
-        return [snapshot_id for snapshot_id in snapshot_ids if snapshot_id[:8] in prefixes]
+        snapshot_ids = [snapshot.snapshot_id for snapshot in await self._read_snapshots()]
+        damaged = await list_damaged_snapshots(self._runner, snapshot_ids)
+        return [snapshot_id for snapshot_id in snapshot_ids if snapshot_id in damaged]
 
     async def restore(self, snapshot_id: str, parent: str, *, on_progress: Progress) -> str:
         """Restore and verify a snapshot in an empty directory. Takes no lock.
@@ -243,11 +244,6 @@ class Repository:
         try:
             await self._runner.run(Call(("prune", "--cleanup-cache")))
         except DrayError as error:
-            if has_failure(error, Failure.DAMAGED):
-                error.hint = (
-                    "no space is freed while a backup lacks data; `dray volume list-backups` marks "
-                    "those: save what you need from them, then run `dray backup-target rm-backup`"
-                )
             if not has_failure(error, Failure.TARGET_FULL):
                 raise
             await self._runner.run(Call(("prune", "--max-repack-size=0")))  # repacking needs space

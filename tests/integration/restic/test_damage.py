@@ -93,6 +93,22 @@ def test_damage_is_found_and_then_repaired_or_left_alone(
     assert (restored / "sub/a").read_bytes() == (volume / "sub/a").read_bytes()
 
 
+def test_only_backups_that_lack_data_are_listed(tmp_path, monkeypatch, target, volume, can_repair):
+    """A current restic would also rewrite the link that Debian's has saved."""
+    if not can_repair:
+        pytest.skip("this restic cannot list them")
+    repository = open_repository(tmp_path, target)
+    damaged_ids = {run(back_up(repository, volume)).snapshot_id for _ in range(3)}
+    damage(target)
+    (tmp_path / "other").mkdir()
+    (tmp_path / "other/link").symlink_to(os.fsdecode(b"\xff"))
+    with monkeypatch.context() as patch:
+        patch.setenv("PATH", "/usr/bin", prepend=os.pathsep)
+        run(back_up(open_repository(tmp_path, target), tmp_path / "other"))
+    run(repository.repair(str(tmp_path / "cache")))
+    assert set(run(repository.list_damaged())) == damaged_ids
+
+
 def test_a_whole_backup_is_read_and_needs_no_repair(tmp_path, target, volume):
     """Whatever kinds of files it has."""
     os.mkfifo(volume / "fifo")

@@ -18,7 +18,10 @@ from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved
 from dray.scheduler.features.cluster_backups.feature import BACKUP_TIMEOUT_S
 from dray.scheduler.features.volumes.backups.operations import BackupOperations
 from dray.scheduler.features.volumes.backups.repositories import OnProgress
-from dray.scheduler.features.volumes.core.backups.catalog import tag_cluster_backup
+from dray.scheduler.features.volumes.core.backups.catalog import (
+    format_start_tag,
+    tag_cluster_backup,
+)
 from dray.scheduler.features.volumes.core.backups.images import tag_needed_images
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.utils.processes import run_and_get_error
@@ -78,6 +81,7 @@ class ClusterStateBackups:
             environment.scratch_directory / "cluster-backup", passphrase
         ) as path:
             tags = tag_cluster_backup(environment.mirror.snapshot.cluster, is_manual=is_manual)
+            tags += (format_start_tag(environment.clock.unix_s()),)
             tags += await asyncio.to_thread(tag_needed_images, before, environment.mirror.snapshot)
             job = replace(job, store=FileBackupJob(FILE_NAME, tags))
             await repositories.run(node, job, on_progress, reports.append, _read_file(path))

@@ -23,11 +23,13 @@ from dray.cluster.verification import CHECKSUMS_VERIFIED, FAILED_START_KEY
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.model import ONLY_BY_HAND, Hook, NodeRecord
 from dray.model.retention import resolve_retention
+from dray.restic.failures import Failure, has_failure
 from dray.scheduler.features.volumes.backups.images import ImageBackups
 from dray.scheduler.features.volumes.backups.repairs import Repairs
 from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
 from dray.scheduler.features.volumes.backups.results import ResultStore
 from dray.scheduler.features.volumes.core.backups import catalog
+from dray.scheduler.features.volumes.core.backups.damage import advise_on_blocked_prune
 from dray.scheduler.features.volumes.core.backups.expiry import find_expired
 from dray.scheduler.features.volumes.core.backups.status import find_status
 from dray.scheduler.features.volumes.core.backups.volumes import (
@@ -149,16 +151,13 @@ class BackupOperations:
         self, snapshot: Snapshot, group: Sequence[PolicyVolume], *, is_manual: bool
     ) -> VolumeBackupJob:
         group_tag = f"{self.environment.random_bytes(8).hex()}:{len(group)}" if group[1:] else ""
-        sources = tuple(
-            BackupSource(
-                volume.source,
-                catalog.tag_volume_backup(
-                    snapshot.cluster, volume, SnapshotKind.VOLUME, group_tag, is_manual=is_manual
-                ),
-                volume.is_external,
+        start_tag = catalog.format_start_tag(self.environment.clock.unix_s())
+
+        def describe_source(volume: PolicyVolume) -> BackupSource:
+            tags = catalog.tag_volume_backup(
+                snapshot.cluster, volume, SnapshotKind.VOLUME, group_tag, is_manual=is_manual
             )
-            for volume in group
-        )
+            return BackupSource(volume.source, (*tags, start_tag), volume.is_external)
 
         def list_hooks(select: Callable[[PolicyVolume], Hook | None]) -> tuple[BackupHook, ...]:
             hooks = (
@@ -175,7 +174,7 @@ class BackupOperations:
         policies = [volume.policy for volume in group]
         return VolumeBackupJob(
             group[0].key.project,
-            sources,
+            tuple(map(describe_source, group)),
             min(policy.pause_s for policy in policies) if policies[0].is_consistent else 0.0,
             list_hooks(lambda volume: volume.policy.before),
             list_hooks(lambda volume: volume.policy.after),
@@ -330,6 +329,8 @@ async def expire_backups(operations: BackupOperations, target: BackupTargetRecor
         for step in [*steps, ExpiryJob(frees_space=True)] if frees_space else steps:
             await repositories.run(node, replace(job, expire=step), lambda _: None)
     except DrayError as error:
+        if has_failure(error, Failure.DAMAGED):
+            error.hint = advise_on_blocked_prune(target)
         await operations.results.record_expiry(target, error)
     else:
         if frees_space:

@@ -114,7 +114,8 @@ class ResultStore:
 
         def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
             event = EventDraft(EventKind.CLUSTER, EventLevel.WARNING, "", problem, "target damaged")
-            return mark_damaged(old, problem, backup_id), [] if old.damage else [event]
+            new = mark_damaged(old, problem, backup_id)
+            return new, [event] if new.damage != old.damage else []
 
         await self._update_target(target, change)
 

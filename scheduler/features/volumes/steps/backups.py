@@ -11,7 +11,7 @@ from dray.model import EventKind, EventLevel
 from dray.restic.failures import Failure, has_failure
 from dray.scheduler.features.volumes.attempt import Attempt
 from dray.scheduler.features.volumes.backups.operations import BackupOperations
-from dray.scheduler.features.volumes.core.backups.catalog import tag_volume_backup
+from dray.scheduler.features.volumes.core.backups.catalog import format_start_tag, tag_volume_backup
 from dray.scheduler.features.volumes.core.backups.targets import find_target
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, find_policy_volume
 from dray.scheduler.features.volumes.core.facts import key_of
@@ -56,6 +56,7 @@ async def save_replaced_data(jobs: BackupOperations, attempt: Attempt) -> None:
         return
     (volume, target, _), snapshot = _resolve(attempt), attempt.term.view().snapshot
     tags = tag_volume_backup(snapshot.cluster, volume, SnapshotKind.BEFORE_RESTORE)
+    tags += (format_start_tag(jobs.environment.clock.unix_s()),)
     source = BackupSource(volume.source, tags, volume.is_external)
     backup = VolumeBackupJob(volume.key.project, (source,), is_unused=True)
 

@@ -6,6 +6,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from dray.cluster.backup_instances import list_instance_ids, read_instance_id
 from dray.cluster.backup_jobs import StoredSnapshot
@@ -16,6 +17,8 @@ from dray.model import ClusterRecord
 from dray.restic.selection import select_snapshot
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
 from dray.views import Backup, BackupSelection
+
+_CLOCK_SKEW_MAX_S: Final = 300.0
 
 Series = tuple[str, str]
 """The project and label of a volume; both are empty for the cluster's state."""
@@ -50,6 +53,12 @@ class Entry:
         """The generation of the cluster that may expire it; None: a user has made it."""
         return self.tags.get("automatic", self.tags.get("generation"))
 
+    @property
+    def corrected_unix_s(self) -> float:
+        """Its time, or when the leader started it if the node's clock was behind."""
+        started_s, own_s = parse_number(self.tags, "started") or 0, self.snapshot.unix_s
+        return started_s if started_s > own_s + _CLOCK_SKEW_MAX_S else own_s
+
     def is_complete(self, sizes: Mapping[str, int]) -> bool:
         """Return whether its whole group is there, given the number of backups of each moment."""
         return "group" not in self.tags or self.moment.endswith(f":{sizes[self.moment]}")
@@ -71,6 +80,11 @@ def _describe_maker(cluster: ClusterRecord, *, is_manual: bool) -> dict[str, obj
         "instance": list_instance_ids(cluster)[-1],
         "manual" if is_manual else "automatic": cluster.generation,
     }
+
+
+def format_start_tag(now_unix_s: float) -> str:
+    """Return the tag with the leader's time; a snapshot's own is that of its node."""
+    return f"started={int(now_unix_s)}"
 
 
 def tag_cluster_backup(cluster: ClusterRecord, *, is_manual: bool = False) -> tuple[str, ...]:

@@ -20,6 +20,7 @@ DAMAGED_IDS_MAX: Final = 1_000  # the newest
 # Each attempt downloads the whole repository, so the delay grows fourfold.
 REPAIR_DELAY_MIN_S: Final = 900.0
 REPAIR_DELAY_MAX_S: Final = 7 * 86_400.0
+_ADVISED_IDS_MAX: Final = 20
 _MINUTES_PER_WEEK: Final = 7 * 24 * 60
 
 
@@ -51,11 +52,27 @@ def needs_trial(volume: PolicyVolume, status: BackupStatus) -> bool:
 
 def mark_damaged(target: BackupTargetRecord, problem: str, backup_id: str) -> BackupTargetRecord:
     """Return a target after damage was found in it; `backup_id` is empty if it is not known."""
+    if backup_id in target.damaged_backup_ids:  # another repair would download everything in vain
+        return target
     ids = dict.fromkeys(filter(None, (*target.damaged_backup_ids, backup_id)))
     return replace(
         target,
         damage=target.damage or problem[:PROBLEM_CHARS_MAX],
         damaged_backup_ids=tuple(ids)[-DAMAGED_IDS_MAX:],
+    )
+
+
+def advise_on_blocked_prune(target: BackupTargetRecord) -> str:
+    """Return what to do when restic frees no space because backups lack data.
+
+    It names them, since no command lists those of the cluster's state or of images.
+    """
+    if not target.damaged_backup_ids:
+        return "no space is freed while a backup lacks data; `restic check` names it"
+    ids = " ".join(backup_id[:8] for backup_id in target.damaged_backup_ids[:_ADVISED_IDS_MAX])
+    return (
+        "no space is freed while a backup lacks data; save what you need from those, then run "
+        f"`dray backup-target rm-backup {target.name} {ids}`"
     )
 
 

@@ -60,7 +60,7 @@ def find_expired(
             continue
         if tags.get("kind") != SnapshotKind.BEFORE_RESTORE:
             by_series[entry.series].append(entry)
-        elif now_unix_s - entry.snapshot.unix_s > BEFORE_RESTORE_RETENTION_S:
+        elif now_unix_s - entry.corrected_unix_s > BEFORE_RESTORE_RETENTION_S:
             expired.append(entry)
     doubted = _find_doubted(by_series, statuses or {}, frozenset(damaged_ids))
     sizes = Counter(entry.moment for entries in by_series.values() for entry in entries)
@@ -79,15 +79,24 @@ def find_expired(
         whole = [entry for entry in good if entry.is_complete(sizes)]
         # Each list has the whole retention, so that no backup displaces a better one.
         for choice in (dated, good, whole):
-            times_s = [entry.snapshot.unix_s for entry in choice]
-            indexes = select_kept(times_s, retention, _load_zone(timezone), now_unix_s)
-            kept.update(choice[index].moment for index in indexes)
+            kept.update(_list_kept(choice, retention, _load_zone(timezone), now_unix_s))
         kept.update(_list_last_of_copies(dated, good))
         if statuses and (status := statuses.get(series)) is not None:
             kept.update(_find_verified(entries, status))
         candidates += dated
     expired += (entry for entry in candidates if entry.moment not in kept)
     return [entry.snapshot.snapshot_id for entry in expired]
+
+
+def _list_kept(
+    entries: Sequence[Entry], retention: Retention, zone: datetime.tzinfo, now_unix_s: float
+) -> Iterator[str]:
+    """Yield the moments that are kept by the nodes' clocks or the leader's; either may be wrong."""
+    by_node = [(entry.snapshot.unix_s, entry.moment) for entry in entries]
+    by_leader = [(entry.corrected_unix_s, entry.moment) for entry in entries]
+    for dates in (by_node,) if by_leader == by_node else (by_node, sorted(by_leader, reverse=True)):
+        indexes = select_kept([time_s for time_s, _ in dates], retention, zone, now_unix_s)
+        yield from (dates[index][1] for index in indexes)
 
 
 def _find_doubted(

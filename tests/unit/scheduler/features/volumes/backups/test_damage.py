@@ -61,6 +61,14 @@ def test_a_failed_repair_is_retried_ever_more_rarely():
     assert damage.choose_repair_delay_s(target, FailedPrecondition("x")) == 7 * DAY_S
 
 
+def test_a_backup_that_a_repair_has_left_damaged_starts_no_other_repair():
+    """The weekly verification reads it again until there is a newer one."""
+    target = BackupTargetRecord("s3", BackupTargetSpec("/b"), damaged_backup_ids=("1a" * 32,))
+    assert not damage.is_repair_due(damage.mark_damaged(target, "blob 1", "1a" * 32), 1.7e9)
+    assert damage.is_repair_due(damage.mark_damaged(target, "blob 1", "2b" * 32), 1.7e9)
+    assert "rm-backup s3 1a1a1a1a`" in damage.advise_on_blocked_prune(target)
+
+
 @pytest.mark.parametrize(
     ("line", "is_stopped"),
     [

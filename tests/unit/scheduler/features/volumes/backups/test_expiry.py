@@ -11,12 +11,14 @@ import pytest
 
 from dray.cluster.backup_jobs import StoredSnapshot
 from dray.cluster.backup_tags import SnapshotKind, parse_tags
+from dray.data.retention import read_default_retention, write_default_retention
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import BackupPolicy, Retention
-from dray.model.retention import DEFAULT_RETENTION
+from dray.model.retention import DEFAULT_RETENTION, split_retention
 from dray.scheduler.features.volumes.core.backups import catalog
 from dray.scheduler.features.volumes.core.backups.expiry import find_expired, select_removed
 from dray.scheduler.features.volumes.core.backups.retention import select_kept
+from dray.views import ProtectionDefaults
 from tests.support.backup_history import (
     CLUSTER,
     DAY_S,
@@ -167,6 +169,30 @@ def test_a_wrong_clock_deletes_nothing_more(error_s):
     assert expire(kept, now + error_s) == kept
     if error_s > DAY_S:
         assert expire([*kept, backup(now + error_s)], now)[:-1] == kept
+
+
+@pytest.mark.parametrize("keep", [1, 14])
+def test_a_node_whose_clock_is_behind_keeps_its_new_backups(keep):
+    """By its own time, each is the morning's backup of a day that has a later one."""
+    kept = expire([backup(START_S + hour * HOUR_S) for hour in range(24 * 70)], keep=keep)
+    now = START_S + 70 * DAY_S + HOUR_S
+    new = backup(now - 40 * DAY_S + 9, started=now)
+    replaced = backup(now - 40 * DAY_S, kind=SnapshotKind.BEFORE_RESTORE, started=now)
+    snapshots = sorted([*kept, new, replaced], key=lambda snapshot: snapshot.unix_s)
+    assert {new, replaced, kept[-1]} <= set(expire(snapshots, now, keep=keep))
+
+
+def test_tiers_that_the_previous_release_has_dropped_keep_their_monthly_backups():
+    """It leaves their count of 1,000. One that a user writes keeps its meaning."""
+    old = [backup(START_S + month * 31 * DAY_S) for month in range(24)]
+    new = [backup(old[-1].unix_s + 40 * DAY_S + hour * HOUR_S) for hour in range(1_000)]
+    count, _ = split_retention(Retention(monthly=36))
+    assert expire([*old, *new], keep=count) == [*old, *new]
+    count, tiers = split_retention(Retention(1_000))
+    assert expire([*old, *new], keep=count, keep_tiers=tiers) == new
+    written = write_default_retention(ProtectionDefaults(), Retention(1_000))
+    assert read_default_retention(written) == Retention(1_000)
+    assert read_default_retention(replace(written, backup_keep_tiers=None)).monthly
 
 
 def test_a_backup_is_removed_with_its_group_unless_it_is_the_last():
