@@ -12,7 +12,9 @@ import pytest
 from dray.errors import FailedPrecondition
 from dray.machine.tools import run_tool
 from dray.model import PortProtocol, PublishedPort
+from dray.node.network.core.ipam import derive_proxy_target
 from dray.node.network.core.plan import plan_network_repairs
+from dray.node.network.ipv6.proxy_child import derive_source_address
 from dray.node.network.linux import kernel, port_guard
 from tests.integration.network.namespaces import PORT, ROUTER, Network, assert_works
 
@@ -63,14 +65,17 @@ class Cluster:
         home.balancer.set_port_policy(policy)
         home.balancer.write_changes()
 
-    def list_open(self, node, client=ROUTER):
-        """Return the TCP ports that a client reaches through a node."""
+    def list_open(self, node, client=ROUTER, *, as_proxy=False):
+        """Return the TCP ports that a client reaches through a node, or its IPv6 proxy does."""
+        place, address = (
+            (node, derive_proxy_target("")) if as_proxy else (self.router, node.address)
+        )
         sockets = {}
         for port in ALL:
-            sockets[port] = self.router.stack.enter_context(self.router.call(socket.socket))
+            sockets[port] = place.stack.enter_context(place.call(socket.socket))
             sockets[port].bind((client, 0))
             sockets[port].setblocking(False)
-            sockets[port].connect_ex((node.address, port))
+            sockets[port].connect_ex((address, port))
         self.entry.connect(self.container, self.container.address, PORT)
         waiting = set(sockets.values())
         while waiting and (done := select.select((), waiting, (), SILENCE_S)[1]):
@@ -151,6 +156,15 @@ def test_a_table_of_nftables_holds_too(cluster):
     cluster.home.call(run_tool, "nft", f"table inet admin {{ {chain}; }}")
     cluster.iptables()
     assert cluster.list_open(cluster.entry) == ALL - {DB}
+
+
+def test_ports_with_one_target_are_told_apart_for_ipv6_clients_and_close_without_a_hint(cluster):
+    """An entry node of an earlier release sends no hint."""
+    cluster.iptables(f"-A DOCKER-USER {DROP_DB}")
+    source = derive_source_address("2001:db8::7")
+    assert cluster.list_open(cluster.entry, source, as_proxy=True) == ALL - {DB}
+    cluster.entry.call(run_tool, "nft", "flush map ip dray hints")
+    assert cluster.list_open(cluster.entry) == ALL - {DB, WEB}
 
 
 @pytest.mark.parametrize("size", [100, 4_000])

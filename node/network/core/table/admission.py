@@ -148,8 +148,8 @@ def _render_copy_rewriting(policy: PortPolicy, is_copy: str) -> list[str]:
         *(
             f"{name} dport set {lookup} return"
             for lookup in (
-                f"{port_key} map @{COPY_PORTS_MAP}",
                 f"{port_key} . ip id map @{COPY_HINTS_MAP}",
+                f"{port_key} map @{COPY_PORTS_MAP}",
             )
             for name in _PROTOCOLS
         ),

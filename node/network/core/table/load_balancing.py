@@ -245,8 +245,8 @@ def build_admission_entries(
             target = f"{address} . {port.protocol} . {port.target_port}"
             if hint := hints.get((port.protocol, port.published_port)):
                 entries[NftEntry(COPY_HINTS_MAP, f"{target} . {hint}")] = published
-            else:
-                entries[NftEntry(COPY_PORTS_MAP, target)] = published
+            # Port 0 admits nothing. Without an entry, a missing hint would pass for a range's port.
+            entries[NftEntry(COPY_PORTS_MAP, target)] = "0" if hint else published
             name = COPY_TARGETS_MAP + (BOUND_SUFFIX if is_bound and not port.host_ip else "")
             key = f"{zone} . {port.protocol} . {published}"
             entries[NftEntry(name, key)] = f"{address} . {port.target_port}"

@@ -210,9 +210,9 @@ def _admission_chains(layout: AddressLayout) -> list[str]:
     )
 
 
-def _hint_rules(layout: AddressLayout) -> list[str]:
-    match = f'oifname "{TUNNEL_NAME}" ip saddr != {layout.range_cidr} ct state new ct status dnat'
-    return [f"{match} jump {HINT_CHAIN}"] if layout.has_return_path else []
+def _hint_rules(layout: AddressLayout, match: str) -> list[str]:
+    rule = f"{match} ct state new ct status dnat jump {HINT_CHAIN}"
+    return [rule] if layout.has_return_path else []
 
 
 def _set_declarations() -> list[str]:
@@ -279,7 +279,7 @@ def _filter_chains(layout: AddressLayout) -> list[str]:
         # With the node's address as source it would pass for a packet of this node's tunnel.
         f"udp dport {TUNNEL_PORT} ip daddr @peers drop",
         f'iifname "{BRIDGE_NAME}" goto outbound',
-        *_hint_rules(layout),
+        *_hint_rules(layout, f'oifname "{TUNNEL_NAME}" ip saddr != {layout.range_cidr}'),
         f'oifname "{TUNNEL_NAME}" ct status dnat accept',
         f'oifname "{TUNNEL_NAME}" drop',
         f'iifname "{TUNNEL_NAME}" drop',
@@ -298,7 +298,7 @@ def _filter_chains(layout: AddressLayout) -> list[str]:
         f'oifname "{BRIDGE_NAME}" icmp type redirect drop',
         f"ip daddr {PROXY_TARGET_RANGE} goto deny",  # a published port without endpoints
         _RESET_LOST_RULE,
-        *_hint_rules(layout),
+        *_hint_rules(layout, f"ip saddr {PROXY_OUTSIDER_RANGE}"),  # `oifname` is still "lo" here
         "}",
     ]
 
