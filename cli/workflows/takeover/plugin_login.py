@@ -20,11 +20,14 @@ _PROBE_TIMEOUT_S: Final = 3.0
 
 
 def choose_context(project: ImportedProject, environment: Mapping[str, str]) -> str:
-    """Return the name of a context; empty: the variables have credentials for that cluster.
+    """Return the name of a context; empty: the variables log in to that cluster, or fail.
 
     A user's own login comes first if it can do all that the node's can. Without any, the node's is
     named too: that fails with the reason, where the current context may be another cluster's.
     """
+    is_secret_missing = "" in map(environment.get, _CREDENTIAL_VARIABLES)
+    if is_secret_missing and not environment.get("DRAY_DEPLOY_KEY"):
+        return ""  # the settings refuse it; a saved login may have more rights than the CI job
     contexts = ContextStore(config_directory(environment))
     if any(map(environment.get, _CREDENTIAL_VARIABLES)) and _leads_to(project, environment):
         return ""

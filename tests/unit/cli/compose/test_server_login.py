@@ -63,6 +63,17 @@ def test_a_deploy_key_that_does_not_prove_its_cluster_is_passed_over(tmp_path):
     """A CI runner on the server may have one for another cluster."""
     environment = {"HOME": str(tmp_path), "DRAY_DEPLOY_KEY": "other"}
     assert plugin_login.choose_context(SHOP, environment) == "@node"
+    assert plugin_login.choose_context(SHOP, environment | {"DRAY_TLS_KEY": ""}) == "@node"
+
+
+@pytest.mark.usefixtures("node_login")
+@pytest.mark.parametrize("variable", ["DRAY_DEPLOY_KEY", "DRAY_TLS_KEY"])
+def test_an_empty_key_does_not_fall_back_to_the_nodes_login(tmp_path, capsys, variable):
+    """A job that cannot read its secret must not deploy with the server's rights."""
+    environment = {"HOME": str(tmp_path), variable: ""}
+    assert plugin_login.choose_context(SHOP, environment) == ""
+    assert main(["compose", "-p", "shop", "restart"], environment) != 0
+    assert f"{variable} is set, but empty" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
