@@ -65,6 +65,7 @@ _PATTERN_BY_FAILURE: Final = {
     Failure.DAMAGED: r"ciphertext verification failed|invalid data returned|is damaged|wrong data"
     r"|not found in (repository|index)|unknown blob|hash does not match|unexpected content"
     r"|nonce is invalid|invalid file size|file is too short|config file has zero size"
+    r"|index is not complete|packs from index missing|pack size does not match"  # of `prune`
     r"|<(data|index)/\w+>.*(no such file|not exist|unexpected eof)",
     Failure.NO_REPOSITORY: r"repository does not exist|bucket does not exist"
     r"|unable to open config file.*(no such file|not exist|not a directory)",

@@ -685,6 +685,31 @@ async def test_a_leader_repairs_stored_damage_and_reports_the_volumes_that_share
         assert list_damage(made) == ["shop/wal"]
 
 
+async def test_damage_that_a_prune_meets_is_repaired_and_names_the_backups_to_delete(monkeypatch):
+    """New backups would reuse the missing data until the next verification."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop() as (made, root, nodes):
+
+        async def fail_prune(job):
+            if job.expire and job.expire.frees_space:
+                raise build_error(Failure.DAMAGED, "pack 1", job.url, LocationKind.S3)
+
+        def read_target():
+            return made.first.mirror.snapshot.backup_targets["s3"]
+
+        for _ in range(3):
+            await drain(root.back_up_volume("shop", "data"))
+        nodes.before, nodes.damaged_ids = fail_prune, ["00000003"]
+        await drain(root.remove_backups("s3", ["00000001"]))
+        await wait_until(made, lambda _: read_target().damaged_backup_ids)
+        await drain(root.back_up_volume("shop", "data"))
+        await wait_until(made, lambda _: "rm-backup s3 00000003" in read_target().expiries.problem)
+        assert list_jobs(nodes).count("repair") == 1
+        del nodes.before
+        await drain(root.remove_backups("s3", ["00000003"]))
+        assert not read_target().damaged_backup_ids
+
+
 async def test_backups_are_read_weekly_by_default_and_no_backup_waits_for_that(monkeypatch):
     """No container is started, and an old status does not make it due at once."""
     monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)

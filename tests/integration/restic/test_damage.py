@@ -76,6 +76,8 @@ def test_damage_is_found_and_then_repaired_or_left_alone(
     if not can_repair and kind in ("missing", "truncated"):
         pytest.skip("this restic retries for a minute first")
     fail(read_through(tmp_path, repository, old_id), "damaged")
+    if kind in ("missing", "truncated"):
+        fail(repository.prune(), "damaged")
     packs = sorted(target.glob("data/*/*"))
     if not can_repair:
         assert "bundle" in fail(repository.repair(str(tmp_path / "cache")), None).hint
@@ -107,6 +109,7 @@ def test_only_backups_that_lack_data_are_listed(tmp_path, monkeypatch, target, v
         run(back_up(open_repository(tmp_path, target), tmp_path / "other"))
     run(repository.repair(str(tmp_path / "cache")))
     assert set(run(repository.list_damaged())) == damaged_ids
+    fail(repository.prune(), "damaged")
 
 
 def test_a_whole_backup_is_read_and_needs_no_repair(tmp_path, target, volume):

@@ -23,13 +23,11 @@ from dray.cluster.verification import CHECKSUMS_VERIFIED, FAILED_START_KEY
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.model import ONLY_BY_HAND, Hook, NodeRecord
 from dray.model.retention import resolve_retention
-from dray.restic.failures import Failure, has_failure
 from dray.scheduler.features.volumes.backups.images import ImageBackups
 from dray.scheduler.features.volumes.backups.repairs import Repairs
 from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
 from dray.scheduler.features.volumes.backups.results import ResultStore
 from dray.scheduler.features.volumes.core.backups import catalog
-from dray.scheduler.features.volumes.core.backups.damage import advise_on_blocked_prune
 from dray.scheduler.features.volumes.core.backups.expiry import find_expired
 from dray.scheduler.features.volumes.core.backups.status import find_status
 from dray.scheduler.features.volumes.core.backups.volumes import (
@@ -328,9 +326,9 @@ async def expire_backups(operations: BackupOperations, target: BackupTargetRecor
         ]
         for step in [*steps, ExpiryJob(frees_space=True)] if frees_space else steps:
             await repositories.run(node, replace(job, expire=step), lambda _: None)
+            await operations.results.record_removal(target, step.snapshot_ids)
     except DrayError as error:
-        if has_failure(error, Failure.DAMAGED):
-            error.hint = advise_on_blocked_prune(target)
+        await operations.repairs.note_expiry_failure(target, error)
         await operations.results.record_expiry(target, error)
     else:
         if frees_space:

@@ -43,6 +43,7 @@ async def remove_backups(
         snapshot_ids = () if dry_run else (snapshot.snapshot_id for snapshot in removed)
         for batch in batched(snapshot_ids, IDS_PER_JOB_MAX, strict=False):
             await repositories.run(node, replace(job, expire=ExpiryJob(batch)), lambda _: None)
+            await operations.results.record_removal(target, batch)
             activity.changed_targets.add(target.name)
             activity.full_targets.add(target.name)
     return tuple(describe_snapshot(snapshot, target.name, state.cluster) for snapshot in removed)

@@ -16,11 +16,12 @@ from dray.cluster.backup_jobs import (
 from dray.cluster.backup_tags import format_tags
 from dray.errors import DrayError, PeerMisbehaved
 from dray.model import NodeRecord
-from dray.restic.failures import Failure, build_error, has_failure
+from dray.restic.failures import DAMAGE_TEXT, Failure, build_error, has_failure
 from dray.restic.location import parse_location
 from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
 from dray.scheduler.features.volumes.backups.results import ResultStore
 from dray.scheduler.features.volumes.core.backups.damage import (
+    advise_on_blocked_prune,
     has_damage,
     is_repair_due,
     list_affected_volumes,
@@ -66,6 +67,16 @@ class Repairs:
         """Store that a target and one of its backups are damaged, if an error shows that."""
         if has_failure(error, Failure.DAMAGED):
             await self._results.record_damage(target, error.message, backup_id)
+
+    async def note_expiry_failure(self, target: BackupTargetRecord, error: DrayError) -> None:
+        """Store damage that is new, and give the error the next step."""
+        if not has_failure(error, Failure.DAMAGED):
+            return
+        target = self._reload(target)
+        error.hint = advise_on_blocked_prune(target)
+        # A repair leaves the backups that lack data, so each later prune fails too.
+        if not target.damaged_backup_ids and DAMAGE_TEXT not in target.expiries.problem:
+            await self.note_failure(target, error)
 
     async def read_back(
         self,

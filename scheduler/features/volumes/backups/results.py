@@ -147,6 +147,17 @@ class ResultStore:
 
         await self._update_target(target, change)
 
+    async def record_removal(self, target: BackupTargetRecord, removed_ids: Sequence[str]) -> None:
+        """Drop deleted backups from a target's damaged ones."""
+        if (removed := set(removed_ids)).isdisjoint(target.damaged_backup_ids):
+            return
+
+        def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
+            ids = tuple(item for item in old.damaged_backup_ids if item not in removed)
+            return replace(old, damaged_backup_ids=ids), []
+
+        await self._update_target(target, change)
+
     async def record_cluster_backup(self, target: BackupTargetRecord, outcome: Outcome) -> None:
         """Store the result of a backup of the cluster's state."""
 

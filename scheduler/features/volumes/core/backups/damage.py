@@ -68,7 +68,7 @@ def advise_on_blocked_prune(target: BackupTargetRecord) -> str:
     It names them, since no command lists those of the cluster's state or of images.
     """
     if not target.damaged_backup_ids:
-        return "no space is freed while a backup lacks data; `restic check` names it"
+        return "no space is freed while a backup lacks data; see `restic check`"
     ids = " ".join(backup_id[:8] for backup_id in target.damaged_backup_ids[:_ADVISED_IDS_MAX])
     return (
         "no space is freed while a backup lacks data; save what you need from those, then run "

@@ -94,7 +94,8 @@ def _list_kept(
     """Yield the moments that are kept by the nodes' clocks or the leader's; either may be wrong."""
     by_node = [(entry.snapshot.unix_s, entry.moment) for entry in entries]
     by_leader = [(entry.corrected_unix_s, entry.moment) for entry in entries]
-    for dates in (by_node,) if by_leader == by_node else (by_node, sorted(by_leader, reverse=True)):
+    by_leader.sort(key=lambda date: date[0], reverse=True)
+    for dates in (by_node,) if by_leader == by_node else (by_node, by_leader):
         indexes = select_kept([time_s for time_s, _ in dates], retention, zone, now_unix_s)
         yield from (dates[index][1] for index in indexes)
 
