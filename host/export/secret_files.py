@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import os
 import stat
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -45,6 +46,16 @@ class SecretFile:
             other.mode & _ACCESS_BITS,
         )
         return is_same and (is_public(self.mode) or (self.uid, self.gid) == (other.uid, other.gid))
+
+
+@dataclass(frozen=True, slots=True)
+class _SavedMount:
+    """A service's mount, with the saved file that it needs."""
+
+    service: str
+    target: str
+    path: Path
+    file: SecretFile
 
 
 def locate_secrets(layout: HostLayout) -> Path:
@@ -102,8 +113,9 @@ def add_secrets(plan: ExportPlan, loaded: Loaded, root: Path, saved: frozenset[s
         saved: The names of the files that `dray leave` has saved, some of which may be gone.
     """
     project, config = loaded.project.name, loaded.config
-    duplicates = []
-    for service, mount, target, secret in _list_secret_mounts(loaded):
+    duplicates, mounts = [], list(_list_secret_mounts(loaded))
+    needed: dict[str, list[_SavedMount]] = {}
+    for service, mount, target, secret in mounts:
         entry = _get_entry(config, secret.key)
         if root in Path(entry.get("file", "")).parents:  # from an earlier export
             continue
@@ -122,17 +134,35 @@ def add_secrets(plan: ExportPlan, loaded: Loaded, root: Path, saved: frozenset[s
         if file and own and own.is_equivalent(file):
             duplicates.append(root / name)
         elif file:
-            key = f"{secret.key}.{service}.{len(plan.override.get('secrets', ())) + 1}"
-            plan.override.setdefault("secrets", {})[key] = {"file": str(root / name)}
-            mounts = plan.get_service_override(service).setdefault("secrets", [])
-            mounts.append({"source": key, "target": target.replace("$", "$$")})
-            plan.notes.append(f"{label}: Compose uses the cluster's value, in {root / name}")
+            needed.setdefault(secret.key, []).append(
+                _SavedMount(service, target, root / name, file)
+            )
         elif own is None:
             plan.problems.append(f"{label}: neither this host nor the project's files have it")
         elif not name:
             text = "this host had no copy, so Compose uses the project's value, which may be old"
             plan.notes.append(f"warning: {label}: {text}")
+    counts = Counter(secret.key for *_, secret in mounts)
+    for key, users in needed.items():
+        are_alike = len(users) == counts[key] and all(u.file == users[0].file for u in users)
+        _mount_saved(plan, key, users, keeps_key=are_alike and "file" in _get_entry(config, key))
     return duplicates
+
+
+def _mount_saved(plan: ExportPlan, key: str, users: list[_SavedMount], *, keeps_key: bool) -> None:
+    """Give a secret another file, or else each mount a new secret, which needs Compose 2."""
+    declared = plan.override.setdefault("secrets", {})
+    if keeps_key:
+        declared[key] = {"file": str(users[0].path)}
+        plan.notes.append(f"secret {key}: Compose uses the cluster's value, in {users[0].path}")
+        return
+    for number, user in enumerate(users, 1):
+        source = f"{key}.exported-{number}"
+        declared[source] = {"file": str(user.path)}
+        mounts = plan.get_service_override(user.service).setdefault("secrets", [])
+        mounts.append({"source": source, "target": user.target.replace("$", "$$")})
+        label = f"secret {key} of {user.service}"
+        plan.notes.append(f"{label}: Compose uses the cluster's value, in {user.path}")
 
 
 def _list_secret_mounts(loaded: Loaded) -> Iterator[tuple[str, FileMount, str, SecretSpec]]:

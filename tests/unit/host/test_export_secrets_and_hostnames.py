@@ -68,10 +68,12 @@ def test_a_value_or_mode_that_only_the_cluster_had_is_mounted(layout, source):
     write_file(layout.root / "open", b"current", 0o644)
     plan, duplicates = export(layout, source, {NAME: SAVED})
     path = locate_secrets(layout) / "shop/db@pw"
-    assert plan.override == {
-        "secrets": {"key.db.1": {"file": str(path)}},
-        "services": {"db": {"secrets": [{"source": "key.db.1", "target": "pw"}]}},
+    with_new_key = {  # Compose would merge a `file` with the variable
+        "secrets": {"key.exported-1": {"file": str(path)}},
+        "services": {"db": {"secrets": [{"source": "key.exported-1", "target": "pw"}]}},
     }
+    with_same_key = {"secrets": {"key": {"file": str(path)}}}
+    assert plan.override == (with_same_key if "file" in source else with_new_key)
     assert (read_secret_file(path), duplicates, plan.problems) == (SAVED, [], [])
     assert locate_secrets(layout).stat().st_mode & 0o777 == 0o700
 
@@ -91,7 +93,19 @@ def test_a_secret_of_a_removed_project_gets_the_mode_of_the_projects_file(layout
     write_file(layout.root / "old", b"old", 0o400)
     name = name_secret_file("shop", "key")
     plan, _ = export(layout, {"file": "old"}, {name: replace(SAVED, mode=0o444)})
-    assert read_secret_file(Path(plan.override["secrets"]["key.db.1"]["file"])) == SAVED
+    assert read_secret_file(Path(plan.override["secrets"]["key"]["file"])) == SAVED
+
+
+def test_services_with_different_access_get_different_files(layout):
+    """One keeps the project's file."""
+    write_file(layout.root / "same", b"current", 0o600)
+    services = {name: {"secrets": ["pw"]} for name in ("db", "web")}
+    loaded = load_shop(layout.root, services, secrets={"pw": {"file": "same"}})
+    saved = {NAME: SAVED, "shop/web@pw": replace(SAVED, mode=0o444)}
+    save_secret_files(layout, saved)
+    plan = ExportPlan()
+    add_secrets(plan, loaded, locate_secrets(layout), frozenset(saved))
+    assert [list(section) for section in plan.override.values()] == [["pw.exported-1"], ["web"]]
 
 
 def test_a_secret_that_was_not_saved_is_never_passed_over(layout):
