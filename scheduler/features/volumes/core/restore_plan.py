@@ -51,6 +51,7 @@ from dray.scheduler.planning.reconcile.data.member_sets import list_peer_nodes
 from dray.scheduler.planning.reconcile.data.protection import with_default_copies
 from dray.scheduler.planning.reconcile.data.users import (
     find_owner_slots,
+    list_mounts,
     list_services,
     list_tasks,
     strip_slot_suffix,
@@ -79,6 +80,16 @@ def describe_destination(
     if volume.pin is not None:
         require_pin(volume)
     if volume.bound_path:
+        mounts = list_mounts(snapshot, volume.key)
+        if not any(
+            item.record.project == project and item.is_written
+            for item in mounts
+            if item.record == snapshot.services.get(item.service)
+        ):
+            raise NotFound(
+                f"{volume.display_name} binds {volume.bound_path[:200]}, to which no service of "
+                f"{project} writes"
+            )
         return VolumeTarget("", volume.bound_path, project)
     if name.startswith("/"):
         if is_everywhere(name) or not _is_written_by_project(snapshot, project, name):
