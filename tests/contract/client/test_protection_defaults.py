@@ -69,8 +69,10 @@ async def test_protect_fails_if_written_data_is_left_out_until_that_is_accepted(
         assert (status, "The defaults are stored." in out) == (1, True)
         assert "shop//srv/db: no replica: dray cannot replicate a host path" in err
         assert (await client.get_protection()).unprotected_count == 1
-        advice = err.rpartition("run `dray ")[2].partition("`")[0]
-        assert (await run_command(made, *advice.split(), "--yes"))[0] == 0
+        assert "to accept that, set `x-dray: {volume_loss: wait}` on db" in err
+        db = a_service("db", container=container)
+        db = replace(db, dray=replace(db.dray, has_explicit_wait=True))
+        await client.apply_project(project_of(db))
         assert (await run_command(made, "cluster", "protect"))[0] == 0
 
 

@@ -6,26 +6,38 @@ Each function is called for data that has a gap, and returns "" if that gap is n
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from dray.data.backups import format_adoption_hint
 from dray.data.kinds import DataKind, classify_volume
-from dray.model import BackupPolicy, ServiceKey, VolumeLoss
+from dray.data.replication import find_replication_obstacle
+from dray.model import GLOBAL_KINDS, BackupPolicy, ServiceKey, VolumeLoss
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
+from dray.scheduler.planning.reconcile.data.places import explain_shared_place
 from dray.scheduler.planning.reconcile.data.protection import DataSource
+from dray.scheduler.planning.reconcile.data.users import list_mounts
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.store.core.snapshot import Snapshot
 
+_SERVICES_SHOWN_MAX: Final = 5
+
 
 def is_own_written_data(snapshot: Snapshot, data: DataSource) -> bool:
-    """Return whether a project writes lasting data there, which no other project owns."""
+    """Return whether lasting data is written there, and it is not judged in another project."""
     kind = _classify(data)
-    if kind is DataKind.TMPFS_VOLUME or all(item.mount.read_only for item in data.mounts):
+    if kind is DataKind.TMPFS_VOLUME:
         return False
-    return kind is not DataKind.EXTERNAL_VOLUME or not any(
-        pin.volume == data.key.volume and not (pin.is_external or pin.is_removed)
-        for pin in snapshot.volume_pins.values()
-        if pin.project != data.project and pin.project in snapshot.projects
-    )
+    others = [
+        item
+        for item in (list_mounts(snapshot, data.key) if data.volume else ())
+        if item.record.project != data.project and item.record.spec.dray.run is None
+        if item.record == snapshot.services.get(item.service)
+    ]
+    if kind is not DataKind.EXTERNAL_VOLUME:
+        return any(not item.mount.read_only for item in (*data.mounts, *others))
+    # The defaults reach a volume through its owner only while a service of the owner mounts it.
+    has_owner = any(item.volume is not None and not item.volume.external for item in others)
+    return not has_owner and any(not item.mount.read_only for item in data.mounts)
 
 
 def advise_on_replica(snapshot: Snapshot, data: DataSource) -> str:
@@ -35,13 +47,23 @@ def advise_on_replica(snapshot: Snapshot, data: DataSource) -> str:
     if volume is not None and volume.copies > 1:
         return "to accept that, set `x-dray: {copies: 1}` on the volume"
     is_off_nodes = bool(pin.export) if pin else kind.is_remote
-    is_accepted = (volume is not None and volume.has_explicit_single_copy) or all(
-        item.record.spec.dray.volume_loss is VolumeLoss.ACCEPT for item in writers
-    )
-    if is_off_nodes or is_accepted or _are_members(snapshot, (item.service for item in writers)):
+    if is_off_nodes or (volume is not None and volume.has_explicit_single_copy):
+        return ""
+    undecided = [
+        item
+        for item in writers
+        if item.record.spec.dray.volume_loss is not VolumeLoss.ACCEPT
+        and not _are_members(snapshot, [item.service])
+    ]
+    if writers and not undecided:
         return ""
     if volume is None or volume.local or data.mounts[0].owner_slot:  # it cannot have `copies`
-        return f"to accept that, run `dray cluster protect -p {data.project} --copies 1`"
+        if not _is_tied_to_node(snapshot, data):
+            return f"to accept that, run `dray cluster protect -p {data.project} --copies 1`"
+        # Its services cannot fail over anyway, so this key takes nothing from their other data.
+        names = {i.service.service for i in undecided if not i.record.spec.dray.has_explicit_wait}
+        advice = "to accept that, set `x-dray: {volume_loss: wait}` on "
+        return advice + ", ".join(sorted(names)[:_SERVICES_SHOWN_MAX]) if names else ""
     accept = "to accept that, set `x-dray: {copies: 1}` on the volume"
     return f"{format_adoption_hint(volume)}; {accept}" if volume.external else accept
 
@@ -62,6 +84,16 @@ def advise_on_backup(data: DataSource, policy: BackupPolicy | None) -> str:
         return f"to accept that, run `dray cluster protect -p {data.project} --no-backup`"
     entry = "mount" if data.volume is None or data.volume.local else "volume"
     return f"to accept that, set `x-dray: {{backup: false}}` on the {entry}"
+
+
+def _is_tied_to_node(snapshot: Snapshot, data: DataSource) -> bool:
+    """Return whether data can have no replica, whatever the nodes and the defaults are."""
+    return (
+        data.volume is None
+        or find_replication_obstacle(data.volume) is not None
+        or bool(explain_shared_place(snapshot, data.key))
+        or any(item.record.spec.mode.kind in GLOBAL_KINDS for item in data.mounts)
+    )
 
 
 def _classify(data: DataSource) -> DataKind:

@@ -16,6 +16,7 @@ from dray.model import (
     MountKind,
     ProjectSpec,
     Retention,
+    ServiceKey,
     ServiceMode,
     ServiceModeKind,
     SetOptions,
@@ -197,8 +198,9 @@ SOCKET = Mount(MountKind.BIND, "/var/run/docker.sock", "/s")
         (
             also_mounting(DB, HOST_PATH),
             PLAIN,
-            {"no replica": "protect -p shop --copies 1`", "no failover": "volume_loss: wait"},
+            {"no replica": "volume_loss: wait}` on db", "no failover": "volume_loss: wait"},
         ),
+        (with_extensions(also_mounting(DB, HOST_PATH), has_explicit_wait=True), PLAIN, {}),
         (with_extensions(DB, has_explicit_wait=True), PLAIN, {}),
         (with_extensions(DB, volume_loss=VolumeLoss.ACCEPT), BOUND, {}),
         (also_mounting(DB, SOCKET), PLAIN, {}),
@@ -219,7 +221,7 @@ def test_only_written_data_that_nobody_has_exempted_is_a_failure(user, volume, g
 
 
 def test_an_opt_out_or_another_owner_accepts_the_gaps_of_an_external_volume():
-    """The owner's volume is judged instead."""
+    """The owner's volume is judged instead, but only while the defaults reach it."""
     volume = replace(PLAIN, external=True, has_explicit_single_copy=True)
     spec = ProjectSpec("shop", volumes=(volume,), backups=(BackupPolicy("data", "", "never"),))
     data = preview(with_store(plain(), projects={"shop": ProjectRecord(spec)}))["data"]
@@ -230,7 +232,28 @@ def test_an_opt_out_or_another_owner_accepts_the_gaps_of_an_external_volume():
         projects={**view.snapshot.projects, "old": ProjectRecord(ProjectSpec("old"))},
         volume_pins={VolumeKey("old", "shop_data"): VolumePin("old", "shop_data", N1)},
     )
-    assert not preview(view)["data"].unaccepted_gaps
+    assert preview(view)["data"].unaccepted_gaps  # no service of the owner mounts it
+
+    reader = replace(view.snapshot.services[ServiceKey("shop", "db")], project="old", spec=READER)
+    owner = ProjectRecord(ProjectSpec("old", volumes=(PLAIN,)))
+    view = with_store(
+        view,
+        projects={**view.snapshot.projects, "old": owner},
+        services={**view.snapshot.services, ServiceKey("old", "web"): reader},
+    )
+    after = protect(view, backup_target="s3", copies=2).snapshot
+    one_node = replace(after, nodes={N1: after.nodes[N1]})
+    failing = [data.project for data in describe_change(view, one_node, ()) if data.unaccepted_gaps]
+    assert failing == ["old"]  # although its own service only reads
+
+
+@pytest.mark.parametrize("user", [READER, service("web", (), 0.0)])
+def test_a_restore_replaces_no_bound_directory_that_the_project_does_not_write_to(user):
+    """Its files are those of another program."""
+    snapshot = plain(user, volumes=(BOUND,)).snapshot
+    volume = find_permitted_volume(snapshot, "", "shop", "data")
+    with pytest.raises(NotFound, match="binds /srv/db, to which no service of shop writes"):
+        describe_destination(snapshot, volume, may_be_undeclared=True)
 
 
 def test_a_volume_that_binds_a_directory_is_backed_up_and_restored_as_that_directory():
