@@ -11,6 +11,8 @@ from dray.cluster.backup_jobs import BackupReport, StoredSnapshot
 from dray.errors import FailedPrecondition, NotFound, Unavailable
 from dray.images import project_image_name
 from dray.model import Confinement, ImageOptions, ServiceKey
+from dray.restic.failures import Failure, build_error
+from dray.restic.location import LocationKind
 from dray.scheduler.features.images.lost_builds import find_lost_builds
 from dray.scheduler.features.volumes.core.backups import images as catalog
 from dray.scheduler.features.volumes.core.backups.catalog import tag_cluster_backup
@@ -32,6 +34,7 @@ class Shop:
         self.made, self.client, self.backups = made, client, made.first.volumes.backups
         self.images = {node_id(1): set(), node_id(2): {OLD, NEW, API}}
         self.snapshots, self.jobs, self.broken = [], [], set()
+        self.read_errors = {}
 
     @asynccontextmanager
     async def open(self, node, request):
@@ -52,7 +55,10 @@ class Shop:
             reports = [BackupReport(snapshots=tuple(found))]
         if job.save_image:
             assert job.save_image.name in self.images[node]
-            self.snapshots.append(StoredSnapshot(job.save_image.name, tags=job.save_image.tags))
+            name, now_s = job.save_image.name, self.made.clock.unix_s()
+            self.snapshots.append(StoredSnapshot(name, now_s, tags=job.save_image.tags))
+        if job.verify and (error := self.read_errors.get(job.verify.sources[0].snapshot_id)):
+            raise error
         if job.load_image:
             self.images[node].add(job.load_image.name)
         yield FakeRelay(reports, request)
@@ -135,6 +141,28 @@ async def test_a_damaged_image_is_saved_again_once_its_target_is_repaired():
             await shop.save()
         await results.record_repair(target, 100.0, [NEW])
         assert await shop.save() == [API, OLD, NEW, NEW]
+
+
+async def test_current_images_are_read_once_a_week_and_damage_is_stored():
+    """A retry reads only what could not be read."""
+    async with deployed() as shop:
+        await shop.save()
+        week_ago_s = shop.made.clock.unix_s() - catalog.READ_INTERVAL_S
+        shop.snapshots = [replace(item, unix_s=week_ago_s) for item in shop.snapshots]
+        shop.snapshots.append(replace(shop.snapshots[-1], snapshot_id="new", unix_s=1e12))
+        await shop.backups.results.record_image_backup(shop.state.backup_targets["s3"], week_ago_s)
+
+        async def list_read(error):
+            shop.jobs, shop.read_errors = [], {NEW: error}
+            with pytest.raises(FailedPrecondition, match="the image of shop/web"):
+                await shop.save()
+            return sorted(job.verify.sources[0].snapshot_id for job in shop.jobs if job.verify)
+
+        assert await list_read(Unavailable("no route")) == [API, NEW]
+        assert not shop.state.backup_targets["s3"].damage
+        damage = build_error(Failure.DAMAGED, "wrong data", "s3://bucket", LocationKind.S3)
+        assert await list_read(damage) == [NEW]
+        assert shop.state.backup_targets["s3"].damaged_backup_ids == (NEW,)
 
 
 async def test_images_are_due_after_each_backup_of_the_state_and_after_a_failure():

@@ -8,7 +8,14 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.cluster.backup_jobs import BackupJob, ImageLoadJob, ImageSaveJob, StoredSnapshot
+from dray.cluster.backup_jobs import (
+    BackupJob,
+    ImageLoadJob,
+    ImageSaveJob,
+    StoredSnapshot,
+    VerificationJob,
+    VerifiedSource,
+)
 from dray.errors import DrayError, FailedPrecondition, NotFound, ResourceExhausted, Unavailable
 from dray.images import strip_content_tag
 from dray.model import NodeRecord, ServiceRecord
@@ -50,13 +57,14 @@ class ImageBackups:
         self._save_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._load_slots = asyncio.Semaphore(CONCURRENT_LOADS_MAX)
         self._names_by_url: dict[str, set[str]] = {}  # as last listed; it decides no removal
+        self._read_unix_s: dict[str, dict[str, float]] = {}  # by target and snapshot
 
     def is_saving(self, target: BackupTargetRecord) -> bool:
         """Return whether images are being saved to a target."""
         return self._save_locks[target.name].locked()
 
     async def save(self, target: BackupTargetRecord, on_progress: OnProgress) -> None:
-        """Save the images that a target lacks, and store the result.
+        """Save the images that a target lacks, verify those that are due, and store the result.
 
         Raises:
             DrayError: Some were not saved; the others were.
@@ -78,11 +86,9 @@ class ImageBackups:
     ) -> None:
         job = await self._repositories.prepare_job(target)
         nodes = self._repositories.rank_nodes(target.spec.url)
-        saved = {
-            catalog.read_image(image)
-            for image in await self._list(nodes, job)
-            if image.snapshot_id not in target.damaged_backup_ids
-        }
+        listed = await self._list(nodes, job)
+        whole = [image for image in listed if image.snapshot_id not in target.damaged_backup_ids]
+        saved = set(map(catalog.read_image, whole))
         holders = await self._find_holders(nodes, needed[:IMAGES_MAX], saved)
         if holders and target.damage:  # restic would reuse the damaged data
             raise FailedPrecondition("the target is damaged, and has to be repaired first")
@@ -97,6 +103,7 @@ class ImageBackups:
                 errors[name] = error
             else:
                 self._names_by_url.setdefault(job.url, set()).add(name)
+        errors |= await self._verify_due(target, job, nodes[0], whole, needed, on_progress)
         available = {name for name, _ in (*saved, *holders)}
         problems = []
         for index, image in enumerate(needed):
@@ -111,6 +118,33 @@ class ImageBackups:
             more = len(problems) - _PROBLEMS_SHOWN_MAX
             shown = "; ".join(problems[:_PROBLEMS_SHOWN_MAX])
             raise FailedPrecondition(f"{shown}; and {more} more" if more > 0 else shown)
+
+    async def _verify_due(
+        self,
+        target: BackupTargetRecord,
+        job: BackupJob,
+        node: NodeRecord,
+        images: Sequence[StoredSnapshot],
+        needed: Sequence[NeededImage],
+        on_progress: OnProgress,
+    ) -> dict[str, DrayError]:
+        """Read the images that are due, and return the errors by name."""
+        now_s, earlier = self._environment.clock.unix_s(), self._read_unix_s.get(target.name, {})
+        read_unix_s = {item.snapshot_id: earlier.get(item.snapshot_id, 0.0) for item in images}
+        self._read_unix_s[target.name] = read_unix_s
+        errors = {}
+        for image in catalog.list_images_to_read(target, images, needed, read_unix_s, now_s):
+            name, _ = catalog.read_image(image)
+            on_progress(TransferProgress(f"verifying the image {strip_content_tag(name)}"))
+            reading = VerificationJob(None, (VerifiedSource(name, image.snapshot_id),))
+            try:
+                await self._repositories.run(node, replace(job, verify=reading), lambda _: None)
+            except DrayError as error:
+                await self._note_damage(target, error, image.snapshot_id)
+                errors[name] = error
+            else:
+                read_unix_s[image.snapshot_id] = now_s
+        return errors
 
     async def _find_holders(
         self, nodes: Sequence[NodeRecord], needed: Sequence[NeededImage], saved: Collection[_Image]

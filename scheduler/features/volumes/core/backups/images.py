@@ -7,7 +7,7 @@ selects by those takes it for a backup of the state or of a volume.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import chain
@@ -23,6 +23,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 
 IMAGES_MAX: Final = 4_000  # their tag is one argument of restic
+READ_INTERVAL_S: Final = 7 * 86_400
 _KEY_DIGITS: Final = 12  # a collision only keeps an image for longer
 
 
@@ -71,6 +72,31 @@ def are_images_due(target: BackupTargetRecord, now_unix_s: float) -> bool:
     if history.failures:
         return is_retry_due(history, now_unix_s)
     return history.succeeded_unix_s != target.cluster_backups.succeeded_unix_s
+
+
+def list_images_to_read(
+    target: BackupTargetRecord,
+    images: Iterable[StoredSnapshot],
+    needed: Iterable[NeededImage],
+    read_unix_s: Mapping[str, float],
+    now_unix_s: float,
+) -> list[StoredSnapshot]:
+    """Return the current images whose time of the week has come since the last successful run.
+
+    An image is saved only once, so no later backup would replace it if it were damaged.
+
+    Args:
+        read_unix_s: When snapshots were last read; a run that keeps failing does not repeat that.
+    """
+    names = {image.name for image in needed if image.is_current}
+    succeeded_s = target.image_backups.succeeded_unix_s
+
+    def is_due(image: StoredSnapshot) -> bool:
+        offset_s = int(_compute_key(image.snapshot_id), 16) % READ_INTERVAL_S
+        last_s = max(succeeded_s, image.unix_s, read_unix_s.get(image.snapshot_id, 0.0))
+        return (now_unix_s + offset_s) // READ_INTERVAL_S > (last_s + offset_s) // READ_INTERVAL_S
+
+    return [image for image in images if read_image(image)[0] in names and is_due(image)]
 
 
 def format_image_filter(cluster_id: str) -> tuple[str, ...]:
