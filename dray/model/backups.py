@@ -24,7 +24,7 @@ class BackupPolicy:
             The cluster stores shorthands such as "@daily" as cron fields.
         timezone: IANA time zone of `schedule`, `verify` and `keep_tiers`; empty: UTC.
         keep: How many of the newest scheduled backups are kept, 1 to 1,000. With 14, the default
-            tiers keep a year of older ones too.
+            tiers keep a year of older ones too; with 1,000, every monthly one stays as well.
         verify: When the newest backup is restored and checked; "never": only on request. Empty: it
             is read once a week, and no container is started on it.
         pause_s: The longest time for which writers may be frozen (`pause`), 0.1 to 300.

@@ -19,7 +19,8 @@ class BackupTargetSpec:
         cluster_schedule: When the cluster's state is saved, as a job's schedule in UTC; empty:
             never.
         cluster_keep: How many scheduled backups of the cluster's state are kept, 1 to 1,000. With
-            14, the default tiers keep a year of older ones too.
+            14, the default tiers keep a year of older ones too; with 1,000, every monthly one stays
+            as well.
         cluster_keep_tiers: The scheduled backups of the cluster's state that are kept. None: see
             `cluster_keep`.
     """

@@ -42,7 +42,7 @@ class BackupTargetSpec(_message.Message):
     """When the cluster's state is saved, as a job's schedule in UTC; empty: never."""
     cluster_keep: _builtins.int
     """How many scheduled backups of the cluster's state are kept, 1 to 1,000. With 14, the default
-    tiers keep a year of older ones too.
+    tiers keep a year of older ones too; with 1,000, every monthly one stays as well.
     python: default=14
     """
     @_builtins.property

@@ -3905,7 +3905,7 @@ class BackupPolicy(_message.Message):
     """IANA time zone of `schedule`, `verify` and `keep_tiers`; empty: UTC."""
     keep: _builtins.int
     """How many of the newest scheduled backups are kept, 1 to 1,000. With 14, the default tiers keep
-    a year of older ones too. Absent: 14.
+    a year of older ones too; with 1,000, every monthly one stays as well. Absent: 14.
     """
     verify: _builtins.str
     """When the newest backup is restored and health-checked; "never": only on request. Empty: it is
