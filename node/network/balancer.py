@@ -67,6 +67,7 @@ _ADMISSION_OWNER: Final = "admission"
 _HELD_OWNER: Final = "held"
 _WATCHED_OWNER: Final = "watched"
 _PREVIOUS_TABLE_OWNER: Final = "~previous"  # sorts after all other owners, which are served first
+_PREVIOUS_ADMISSION_OWNER: Final = "~previous admission"
 
 
 class LoadBalancerTable:
@@ -137,10 +138,16 @@ class LoadBalancerTable:
             self._port_policy = policy
             # The new table may lack the maps of these entries.
             for owner in self._table.owners():
-                if owner.startswith(_ADMISSION_OWNER):
+                if owner.startswith((_ADMISSION_OWNER, _PREVIOUS_ADMISSION_OWNER)):
                     self._table.set_owner_entries(owner, {})
             self._changed_services |= set(self._services)
             self._set_layout(replace(self._table.layout, port_policy=policy))
+            self._inherit_admission()
+
+    def _inherit_admission(self) -> None:
+        previous = self._previous_table
+        entries = previous.select_admission_entries(self._table.layout) if previous else {}
+        self._table.set_owner_entries(_PREVIOUS_ADMISSION_OWNER, entries)
 
     def _set_layout(self, layout: AddressLayout) -> None:
         if layout != self._table.layout:
@@ -160,6 +167,7 @@ class LoadBalancerTable:
                 task (`set_task`) are left out.
         """
         self._previous_table = PreviousTable(listing, has_lists=self._has_lists)
+        self._inherit_admission()
         addresses = {task.firewall_info.address for task in self._tasks.values()}
         self._drop_previous_backends(
             lambda address: self._is_local_address(address) and address not in addresses
@@ -177,6 +185,7 @@ class LoadBalancerTable:
         self._closer.ended |= frozenset(inside) - served
         self._previous_table = None
         self._table.set_owner_entries(_PREVIOUS_TABLE_OWNER, {})
+        self._inherit_admission()
         self._changed_services.update(self.moved_members.services.values())
         self._changed_services |= set(self._services) | set(
             self._view.services() if self._view else ()

@@ -63,6 +63,7 @@ License: Apache-2.0
 AutoReqProv: no
 Requires: glibc >= {glibc}, coreutils, iproute, iptables, kmod, nftables
 Recommends: wireguard-tools, git, openssh-clients, ca-certificates, btrfs-progs, keepalived
+Recommends: iproute-tc
 
 %description
 {description}

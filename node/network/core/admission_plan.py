@@ -27,10 +27,12 @@ _DOCKER_BRIDGE_NAME: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12
 _DOCKER_RAW_RULE: Final = re.compile(
     rf"-A PREROUTING -d \S+ ! -i (\S+|(lo|{_DOCKER_BRIDGE_NAME.pattern}) .*) -j DROP"
 )
-# `iptables -S` shows the first three. firewalld accepts whatever was translated.
+# `iptables -S` shows the first three. firewalld accepts whatever was translated, unless it has
+# `StrictForwardPorts`, which adds `_STRICT_FIREWALLD_RULE`.
 _KNOWN_TABLE: Final = re.compile(
     rf"ip (filter|nat|raw|{DOCKER_NFT_TABLE})|inet firewalld|\S+ dray(_\w+)?"
 )
+_STRICT_FIREWALLD_RULE: Final = "jump filter_FORWARD_dnat"
 _MAY_DROP: Final = re.compile(
     r"type filter hook (prerouting|forward) .*\b(drop|reject|jump|goto|vmap|queue)\b",
     re.DOTALL | re.IGNORECASE,
@@ -72,7 +74,7 @@ def parse_engine_policy(
 def has_port_rules(observed: ObservedNetwork, nft_listing: str) -> bool:
     """Return whether the firewall may drop a connection to a published port.
 
-    A wrong yes costs only the copies, so the rules are not interpreted.
+    The rules are not interpreted: the firewall itself judges the copies.
 
     Args:
         nft_listing: What `nft -s -t list ruleset` printed for the families `ip` and `inet`.
@@ -84,6 +86,7 @@ def has_port_rules(observed: ObservedNetwork, nft_listing: str) -> bool:
         has_admin_rules(observed.user_rules)
         or has_foreign_rules(observed.forward_rules)
         or any(not rule.endswith(" -j ACCEPT") for rule in raw_rules)
+        or _STRICT_FIREWALLD_RULE in nft_listing
         or any(
             _MAY_DROP.search(rules)
             for table in re.findall(r"^table (\S+ \S+) \{", nft_listing, re.MULTILINE)
@@ -102,14 +105,14 @@ def list_client_routes(
     internet still arrive on the main table's interface.
     """
     own = (
-        Route("default", link.name)
+        Route("default", live_device=link.name)
         for link in links.values()
         if any(cidr.startswith(f"{node_address}/") for cidr in link.addresses)
     )
     narrow = (route for route in all_tables if route.destination != "default")
     devices: dict[ipaddress.IPv4Network, str] = {}
     for route in (*sorted(main, key=lambda route: route.metric), *narrow, *own):
-        link = links.get(route.device)
+        link = links.get(route.live_device)
         if (
             route.kind == "unicast"
             and link
@@ -126,12 +129,15 @@ def add_uplinks(
     policy: PortPolicy, routes: Iterable[tuple[str, str]], links: Mapping[str, Link]
 ) -> PortPolicy:
     """Return a policy with the interfaces of `list_client_routes`."""
-    uplinks = []
+    uplinks, neighbours = [], []
     for name in sorted({name for _, name in _without_docker_bridges(routes)}):
         addresses = [cidr.partition("/")[0] for cidr in links[name].addresses]
         is_bound = policy.default_address in addresses
         uplinks.append((name, policy.default_address if is_bound else addresses[0]))
-    return replace(policy, uplinks=tuple(uplinks))
+        hosts = ipaddress.IPv4Interface(links[name].addresses[0]).network.hosts()
+        if neighbour := next((str(host) for host in hosts if str(host) not in addresses), ""):
+            neighbours.append((name, neighbour))
+    return replace(policy, uplinks=tuple(uplinks), neighbours=tuple(neighbours))
 
 
 def _without_docker_bridges(routes: Iterable[tuple[str, str]]) -> Iterator[tuple[str, str]]:

@@ -50,6 +50,8 @@ DRAY_FORWARD_RULES: Final = frozenset(
 )
 # Not Docker's own drop between the containers of one bridge (`icc: false`).
 _DROP_PATTERN: Final = re.compile(r"-A FORWARD (?!-i (\S+) -o \1 -j)(.* )?-j (DROP|REJECT)( .*)?")
+# The chains of Tailscale and libvirt drop only what is for their own interfaces.
+_HARMLESS_PATTERN: Final = re.compile(r" -j (ACCEPT|DOCKER\S*|ts-forward|LIBVIRT_FW[IOX])$")
 
 
 def has_admin_rules(user_rules: Collection[str]) -> bool:
@@ -61,7 +63,7 @@ def has_foreign_rules(forward_rules: Sequence[str]) -> bool:
     """Return whether rules in `FORWARD` itself may drop outside traffic before dray accepts it."""
     others = [rule for rule in forward_rules if rule not in DRAY_FORWARD_RULES]
     first, _ = _find_outside_bounds(others, is_ipv6=False)
-    return any(not re.search(r" -j (ACCEPT|DOCKER\S*)$", rule) for rule in others[:first])
+    return any(not _HARMLESS_PATTERN.search(rule) for rule in others[:first])
 
 
 def plan_forward_rules(

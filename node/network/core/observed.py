@@ -57,6 +57,7 @@ class Route:
         source: Source address for packets of the host itself; empty: none is set.
         metric: Lower ones win.
         mtu: Of this route, bytes; 0: the interface's.
+        live_device: The first of its interfaces that has a carrier, also with several next hops.
     """
 
     destination: str
@@ -66,6 +67,7 @@ class Route:
     source: str = ""
     metric: int = 0
     mtu: int = 0
+    live_device: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +184,8 @@ def parse_routes(text: str) -> tuple[Route, ...]:
 
 def _parse_route(item: _Json) -> Route:
     metrics = cast("list[_Json]", item.get("metrics") or [{}])
+    hops = cast("list[_Json]", item.get("nexthops") or [item])
+    live = (hop for hop in hops if "linkdown" not in cast("list[str]", hop.get("flags") or []))
     return Route(
         destination=str(item.get("dst", "")),
         device=str(item.get("dev", "")),
@@ -190,6 +194,7 @@ def _parse_route(item: _Json) -> Route:
         source=str(item.get("prefsrc", "")),
         metric=int(str(item.get("metric", 0))),
         mtu=int(str(metrics[0].get("mtu", 0))),
+        live_device=str(next(live, {}).get("dev", "")),
     )
 
 

@@ -66,7 +66,8 @@ class PortGuard:
         routes = list_client_routes(observed.links, observed.routes, all_tables, config.address)
         policy = add_uplinks(policy, routes, observed.links)
         # A filter stops working when its interface is made again.
-        indexes = [observed.links[name].index for _, name in routes]
+        names = [name for _, name in routes] if policy.passes_input else dict(policy.uplinks)
+        indexes = [observed.links[name].index for name in names]
         wanted = (plan_filters(policy, routes, config.range_cidr), indexes)
         if policy.passes_input and RETRY_LINK not in observed.links:
             # It stays until the node leaves, since a table that names it cannot be written without.
@@ -78,6 +79,9 @@ class PortGuard:
                 run_tool("tc", "-batch", "-", text="\n".join(wanted[0]) + "\n")
                 self._written = wanted
         except DrayError as error:
+            has_peers = any(peer.node_id != config.node_id for peer in config.peers)
+            if not (has_peers or policy.passes_input):  # no packet needs the filters yet
+                return policy
             closed = "" if policy.passes_input else " through other nodes"
             self.problems = (
                 f"this node's published ports are closed{closed}, because its firewall cannot "

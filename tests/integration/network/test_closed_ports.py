@@ -12,6 +12,7 @@ import pytest
 from dray.errors import FailedPrecondition
 from dray.machine.tools import run_tool
 from dray.model import PortProtocol, PublishedPort
+from dray.node.network.balancer import LoadBalancerTable
 from dray.node.network.core.ipam import derive_proxy_target
 from dray.node.network.core.plan import plan_network_repairs
 from dray.node.network.ipv6.proxy_child import derive_source_address
@@ -147,6 +148,44 @@ def test_a_client_is_judged_on_the_interface_that_leads_to_it(cluster):
     cluster.iptables("-F DOCKER-USER")
     assert cluster.list_open(cluster.entry) == {ADMIN}
     assert cluster.list_open(cluster.entry, PRIVATE_CLIENT) == ALL
+
+
+def test_a_client_is_judged_whatever_route_leads_to_it(cluster):
+    """There may be several next hops, none at all, or a bridge without a carrier."""
+    cluster.home.ip(
+        "link add eth1 up type veth peer name switch",
+        "link set switch up",
+        "address add 172.30.0.1/24 dev eth1",
+        "route replace default nexthop via 172.30.0.2 nexthop via 172.30.0.3",
+        "link add virbr0 up type veth peer name unplugged",
+        "address add 10.0.0.1/24 dev virbr0",
+    )
+    cluster.iptables(f"-A DOCKER-USER {DROP_DB.replace('eth0', 'eth1')}")
+    assert cluster.list_open(cluster.entry, FRIEND) == ALL - {DB}
+    assert cluster.list_open(cluster.entry, PRIVATE_CLIENT) == ALL - {DB}
+    cluster.home.ip("route delete default")
+    cluster.iptables("-F DOCKER-USER", f"-A DOCKER-USER -s {FRIEND} {DROP_DB}")
+    assert cluster.list_open(cluster.entry, FRIEND) == ALL - {DB}
+
+
+def test_ports_stay_open_and_closed_while_daemons_restart(cluster):
+    """A new daemon writes the table before gossip has reported any container."""
+    cluster.iptables(f"-A DOCKER-USER {DROP_DB}")
+    for node in cluster.network.nodes:
+        old = node.balancer
+        new = LoadBalancerTable(node.config, node.firewall, node.claims, has_return_path=True)
+        new.set_port_policy(old._port_policy)
+        for task_id, task in old._tasks.items():
+            new.set_task(task_id, task)
+        new.inherit_previous_table(node.call(node.firewall.list_table))
+        node.call(new.write_changes)
+        node.balancer = new
+    assert cluster.list_open(cluster.entry) == ALL - {DB}
+    cluster.network.follow()
+    for node in cluster.network.nodes:
+        node.call(node.balancer.end_handover)
+        node.call(node.balancer.write_changes)
+    assert cluster.list_open(cluster.entry) == ALL - {DB}
 
 
 def test_a_table_of_nftables_holds_too(cluster):

@@ -18,7 +18,9 @@ from dray.views import Node
 
 _REQUIRED_PROGRAMS: Final = list_programs(Use.ENGINE, Use.NETWORK, Use.UNPACKING)
 # Workers get git too, so that a promotion needs no packages.
-_OPTIONAL_PROGRAMS: Final = list_programs(Use.REPLICATION, Use.SYNC, Use.FLOATING_ADDRESSES)
+_OPTIONAL_PROGRAMS: Final = list_programs(
+    Use.REPLICATION, Use.SYNC, Use.FLOATING_ADDRESSES, Use.RESTRICTED_PORTS
+)
 # If their packages exist they must install, or a bad mirror would make a cluster unencrypted.
 _ENCRYPTION_PROGRAMS: Final = list_programs(Use.ENCRYPTION, Use.USERSPACE_ENCRYPTION)
 PROGRAMS: Final = (*_REQUIRED_PROGRAMS, *_ENCRYPTION_PROGRAMS, *_OPTIONAL_PROGRAMS)

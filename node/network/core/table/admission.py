@@ -32,6 +32,10 @@ COPY_RANGES_MAP: Final = "copy_ranges"
 BOUND_SUFFIX: Final = "_bound"
 HINTS_MAP: Final = "hints"  # on the entry node: the IP id, by published port
 COPY_HINTS_MAP: Final = "copy_hints"  # like `COPY_PORTS_MAP`, and by IP id
+COPY_MAPS: Final = (
+    *(COPY_ZONES_MAP, COPY_PORTS_MAP, COPY_HINTS_MAP, COPY_TARGETS_MAP, COPY_RANGES_MAP),
+    *(COPY_TARGETS_MAP + BOUND_SUFFIX, COPY_RANGES_MAP + BOUND_SUFFIX),
+)
 HINT_CHAIN: Final = "entry_hint"
 RETRY_LINK: Final = "dray-retry"
 _RETRY_NEXT_HOP: Final = "169.254.0.1"  # any that is not the node's; the link needs no ARP
@@ -58,12 +62,14 @@ class PortPolicy:
         passes_input: Connections must pass the firewall's `INPUT`, as with `iptables: false`.
         has_rules: The firewall has rules that may drop connections to published ports.
         uplinks: If `is_restricted`, the interfaces on which clients arrive, with their addresses.
+        neighbours: For the uplinks with a subnet, an address of it that is not the node's.
     """
 
     default_address: str = ""
     passes_input: bool = False
     has_rules: bool = False
     uplinks: tuple[tuple[str, str], ...] = ()
+    neighbours: tuple[tuple[str, str], ...] = ()
 
     @property
     def is_restricted(self) -> bool:
@@ -105,6 +111,7 @@ def render_admission(
         f"set admitted {{ {_VERDICTS} }}",
         *_render_copy_rewriting(policy, f"ip daddr {subnet} {from_outside}"),
         *_render_copy_translation(policy),
+        *_render_copy_routing(policy),
         "chain entry_admit {",
         "type filter hook prerouting priority -85; policy accept;",
         "ct state != new accept",
@@ -203,6 +210,31 @@ def _render_copy_translation(policy: PortPolicy) -> list[str]:
         "drop",
         "}",
     ]
+
+
+def _render_copy_routing(policy: PortPolicy) -> list[str]:
+    """Return the chains that get a copy past `rp_filter` if its uplink has no route to the client.
+
+    A node on a private network may have none. So, just for the routing decision, the copy comes
+    from a neighbour. No rule of the firewall sees that address.
+    """
+    lines = [
+        "chain entry_copy_replace {",
+        "type filter hook prerouting priority 2000000000; policy accept;",
+        *(
+            f'{_IS_COPY} iifname "{name}" fib saddr . iif oif missing ip saddr set {address}'
+            for name, address in policy.neighbours
+        ),
+        "}",
+    ]
+    for hook in ("forward", "input") if policy.passes_input else ("forward",):
+        lines += (
+            f"chain entry_copy_restore_{hook} {{",
+            f"type filter hook {hook} priority -2000000000; policy accept;",
+            f"{_IS_COPY} ct direction original ip saddr set ct original ip saddr",
+            "}",
+        )
+    return lines
 
 
 def _render_input_detour(range_cidr: str) -> list[str]:

@@ -14,6 +14,7 @@ from typing import Final
 
 from dray.model import FactView, Member, MemberState
 from dray.names import NodeId
+from dray.node.network.core.table.admission import COPY_MAPS, HINTS_MAP
 from dray.node.network.core.table.load_balancing import Frontend, build_dnat_entries
 from dray.node.network.core.table.ranges import RANGE_RULES, parse_range_chain
 from dray.node.network.core.table.return_path import RETURNING_PEERS_SET
@@ -21,6 +22,7 @@ from dray.node.network.core.table.ruleset import (
     DNAT_MAP_FAMILIES,
     HOST_PORTS_SET,
     STATIC_ADDRESSES_SET,
+    AddressLayout,
     backend_map_name,
 )
 from dray.node.network.core.table.state import NftEntries, NftEntry
@@ -116,6 +118,11 @@ class PreviousTable:
             if name in _INHERITED_SETS or name.startswith("net_")
             for key in elements
         }
+        self._admission_entries = {
+            NftEntry(name, _to_decimal(key)): value
+            for name in (*COPY_MAPS, HINTS_MAP)
+            for key, value in sets.get(name, {}).items()
+        }
         self._backend_lists = {
             NftEntry(RANGE_RULES, match): _BackendList(tuple(backends), is_sticky)
             for (match, is_sticky), backends in parse_range_chain(listing).items()
@@ -149,6 +156,14 @@ class PreviousTable:
                 is_sticky=target.is_sticky,
             )
         return entries
+
+    def select_admission_entries(self, layout: AddressLayout) -> NftEntries:
+        """Return its entries for the maps of `admission.py` that the new table has."""
+        return {
+            entry: value
+            for entry, value in self._admission_entries.items()
+            if (layout.has_return_path if entry.set_name == HINTS_MAP else layout.has_admission)
+        }
 
     def backend_addresses(self) -> frozenset[str]:
         """Return the addresses of the containers that it forwards to."""
@@ -193,6 +208,11 @@ def _parse_elements(body: str) -> Iterator[tuple[str, str]]:
         key, _, value = " ".join(element.split()).partition(" : ")
         if key:
             yield key, value
+
+
+def _to_decimal(key: str) -> str:
+    """Return a key as dray writes it; nftables lists marks in hexadecimal."""
+    return re.sub(r"0x[0-9a-f]+", lambda match: str(int(match[0], 16)), key)
 
 
 def _backend_address(place: str) -> str:

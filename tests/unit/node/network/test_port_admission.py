@@ -61,7 +61,7 @@ def test_an_ordinary_host_has_no_rules_for_published_ports():
     """Neither Docker's own rules count, nor ufw's below them, nor those for the host's programs."""
     observed = replace(
         RIGHT,
-        forward_rules=(*RULES, "-A FORWARD -j ufw-before-forward"),
+        forward_rules=("-A FORWARD -j ts-forward", *RULES, "-A FORWARD -j ufw-before-forward"),
         user_rules=("-A DOCKER-USER -j RETURN",),
         raw_prerouting_rules=(
             "-A PREROUTING -d 172.17.0.2/32 ! -i docker0 -j DROP",
@@ -80,6 +80,7 @@ def test_an_ordinary_host_has_no_rules_for_published_ports():
         ({"forward_rules": ("-A FORWARD -j CROWDSEC_CHAIN", *RULES)}, ""),
         ({"raw_prerouting_rules": ("-A PREROUTING -i eth0 -p tcp --dport 5432 -j DROP",)}, ""),
         ({}, table("inet filter", "forward", 'iifname "eth0" jump ports')),
+        ({}, table("inet firewalld", "forward", "ct status dnat jump filter_FORWARD_dnat")),
         ({}, table("ip mangle", "prerouting", "tcp dport 5432 drop")),
     ],
 )
@@ -96,6 +97,7 @@ def test_clients_belong_to_the_interface_of_their_narrowest_route():
     }
     main = (*ROUTES, Route("172.17.0.0/16", "docker0"))
     others = (Route("100.64.0.2", "tailscale0"), Route("default", "tailscale0"))
+    main, others = ([replace(r, live_device=r.device) for r in rows] for rows in (main, others))
     routes = list_client_routes(links, main, (*others, *main), "192.0.2.1")
     assert routes == [
         ("100.64.0.2/32", "tailscale0"),
