@@ -62,7 +62,7 @@ def test_routes_are_parsed_with_device_gateway_and_source() -> None:
             mtu=1350,
             live_device="dray-vx",
         ),
-        Route("10.224.0.0/16", "dray0", source="10.192.0.1", live_device="dray0"),
+        Route("10.224.0.0/16", "dray0", source="10.192.0.1"),
     )
 
 
