@@ -56,7 +56,9 @@ def refuse_hidden_values(request: Any) -> None:
     Raises:
         InvalidRequest: A confidential field has the placeholder.
     """
-    if not may_hold_values(request.DESCRIPTOR) or _HIDDEN_BYTES not in request.SerializeToString():
+    if not may_hold_values(request.DESCRIPTOR) or has_literal_values(request):
+        return
+    if _HIDDEN_BYTES not in request.SerializeToString():
         return
     for _, message in _find_holders(request, ""):
         kind = message.DESCRIPTOR.name
@@ -67,8 +69,19 @@ def refuse_hidden_values(request: Any) -> None:
                 raise InvalidRequest(
                     f"{kind}.{name} has {HIDDEN} in place of a value; nothing was changed",
                     hint="read the spec with its values: `dray.connect(with_values=True)`, or "
-                    "`with_values` in the request's header",
+                    "`with_values` in the request's header; "
+                    "if that text is the value, use `dray up`",
                 )
+
+
+def has_literal_values(request: Any) -> bool:
+    """Return whether a request's spec comes from Compose files, where any text is a value."""
+    match request.DESCRIPTOR.name:
+        case "DeployOpen":
+            return bool(request.submission.files.declared_services)
+        case "RunServiceRequest":  # it has the result of such a deployment, and replaces no spec
+            return bool(request.header.with_values)
+    return False
 
 
 def may_hold_values(descriptor: Any) -> bool:

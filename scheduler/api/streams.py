@@ -18,7 +18,11 @@ from dray.errors import DrayError, InvalidRequest, NotLeader, Unavailable
 from dray.scheduler.access.callers import guard_stream
 from dray.scheduler.api.authorization import Rechecks
 from dray.scheduler.api.calls import Endpoint, abort_call
-from dray.scheduler.api.confidential import may_hold_values, refuse_hidden_values
+from dray.scheduler.api.confidential import (
+    has_literal_values,
+    may_hold_values,
+    refuse_hidden_values,
+)
 from dray.scheduler.application.rpc import Routing
 from dray.scheduler.state.core.interfaces import LeaderInfo
 from dray.scheduler.state.environment import response_header
@@ -121,7 +125,8 @@ class StreamEndpoint(Endpoint):
             first = await _read_opening_message(requests)
             with self._authorizer.authorize_and_log(rpc, first.open, context, rechecks):
                 if (leader := await self._route(first.open)) is None:
-                    if may_hold_values(self.descriptor.input_type):
+                    has_specs = may_hold_values(self.descriptor.input_type)
+                    if has_specs and not has_literal_values(first.open):
                         requests = _CheckedRequests(requests)
                     responses = self._handler(first.open, requests)
                 else:

@@ -336,11 +336,9 @@ class Cluster:
     def client(
         self, *schedulers: ApiScheduler, tls: Tls | None = None, for_task: TaskId | None = None
     ) -> Client:
-        """Return a client of some schedulers, by default of all. It asks for values."""
+        """Return a client of some schedulers, by default of all."""
         hosts = [each.address for each in schedulers or self.schedulers]
-        client = Client(hosts, tls=tls, limits=self.limits, for_task=for_task)
-        client.with_values = True
-        return client
+        return Client(hosts, tls=tls, limits=self.limits, for_task=for_task)
 
     def client_without_backoff(self) -> Client:
         """Return a client that uses up its retries at once, though no attempt is cut short."""

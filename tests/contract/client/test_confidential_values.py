@@ -156,6 +156,7 @@ async def test_a_spec_that_was_read_without_values_cannot_be_written_back():
     """Neither at once nor in parts. With its values, it changes nothing."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(load_shop())
+        client.with_values = True
         whole = (await client.get_project("shop")).spec
         client.with_values = False
         hidden, before = (await client.get_project("shop")).spec, await made.writer.list("/")
@@ -196,3 +197,15 @@ async def test_a_run_from_files_has_its_values(tmp_path, monkeypatch):
         status, out, err = await run_command(made, "run", "-f", str(file), "-d", "web")
     assert (status, "hunter" in out + err) == (0, False)
     assert EnvVar("PAYMENTS_SK", "hunter") in specs[0].task.container.environment
+
+
+async def test_a_compose_file_may_have_the_placeholder_as_a_value(tmp_path):
+    """It was not read from the cluster, so nothing is lost."""
+    file = tmp_path / "compose.yaml"
+    await asyncio.to_thread(file.write_text, WEB.replace("hunter", "(hidden)", 1))
+    async with cluster() as made, made.client() as client:
+        status, _, err = await run_command(made, "up", "-f", str(file), "-d")
+        assert status == 0, err
+        client.with_values = True
+        (web,) = (await client.get_project("shop")).spec.services
+    assert EnvVar("PAYMENTS_SK", "(hidden)") in web.task.container.environment

@@ -52,6 +52,7 @@ def _project(count: int, *, image: str = "web:1", size_bytes: int = 0) -> Projec
 async def _lives(new_store: NewStore, count: int, size_bytes: int) -> None:
     """Apply, read, change, scale and remove a project."""
     async with cluster(new_store=new_store) as made, made.client() as client:
+        client.with_values = True
         spec = _project(count, size_bytes=size_bytes)
         reply = await client.apply_project(spec)
         assert [each.kind for each in reply.services] == [ChangeKind.CREATED] * count
@@ -128,6 +129,7 @@ async def test_a_large_project_stored_in_format_1_can_be_updated_and_removed(
             _project(48, image="web:2", size_bytes=ENVIRONMENT_BYTES)
         )
         assert {each.kind for each in reply.services} == {ChangeKind.REPLACED}
+        client.with_values = True
         kept = (await client.get_service("shop", "s0005", 1)).service
         assert kept is not None
         assert kept.record.spec == spec.services[5]

@@ -55,6 +55,7 @@ async def test_a_manual_run_is_a_job_with_the_given_command_and_no_health_check(
         assert (first.run, first.number) == ("web-run-1", 1)
         assert (again.run, again.number, again.is_repeated) == ("web-run-1", 1, True)
         assert (await client.run_service("shop", "web")).run == "web-run-2"
+        client.with_values = True
         found = (await client.get_service("shop", "web-run-1")).service
         assert found is not None
         spec = found.record.spec

@@ -104,6 +104,7 @@ async def test_scale_applies_the_file_only_to_services_that_do_not_run(
     monkeypatch.setattr("dray.cli.workflows.wait.converged.wait_for_result", converge_at_once)
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
+        client.with_values = True
         assert await scale("web=2", variable=1) == ("1", 1, 2)
         assert await scale("db=2", "web=3", variable=2) == ("1", 2, 3)
         assert await scale("--dry-run", "web=4", variable=2) == ("1", 2, 3)

@@ -55,6 +55,7 @@ async def test_an_automatic_rollback_restores_the_spec(
             words = ("service", "update", "--detach", "--label-add", "a=b", "shop_web")
             assert await run_docker(path, tmp_path, *words) == (0, "shop_web\n", "")
             assert await inspect(path) == ("web:1", None)
+            client.with_values = True
             (service,) = (await client.list_services()).services
     expected = a_service("web", image="web:1", replicas=2)
     assert service.record.spec == replace(expected, labels=(("a", "b"),))
