@@ -14,40 +14,43 @@ from dray.convert import to_proto
 from dray.docker_api.core import routes
 from dray.names import id_bytes
 from dray.tls import client_channel
+from dray.views import ServiceAction
 from tests.contract.client.in_process_dashboard import Server, list_requests
 from tests.contract.client.raw_calls import RPCS, build_request, send_request
 from tests.contract.client.rig import project_of
 from tests.contract.docker_api.in_process_server import serving
+from tests.contract.leaks.planted_cluster import Planted
 from tests.support.builders import a_service
 from tests.support.fakes.recording_engine import EngineDouble
 
-# An admin's request gets a response. The other RPCs refuse it, and their errors are searched.
+# An admin's request gets a response. The other RPCs refuse it, and their errors are searched. Of
+# those, only PromoteService and RevertProjectData can respond with a spec or a difference.
 RESPONDING_RPCS = """
-    ApplyCompose ApplyLargeProject ApplyProject CheckPermissions Deploy DiffRevisions ExplainService
-    GetAuthority GetClusterInfo GetIngress GetLargeProject GetNode GetProject GetProtection
-    GetRebalancing GetReboot GetSecretsKeys GetService GetStatus GetSupportReport GetTakeover
-    GetTask GetUpgrade GetUsageHistory GetWeb InspectData InspectImages ListAlertTargets
-    ListBackupTargets ListComposeProjects ListDeployKeys ListDnsNames ListEvents ListJobs ListNodes
-    ListProblems ListProjects ListProtectedVolumes ListRegistryLogins ListReleases
-    ListReplicatedVolumes ListRevisions ListRisks ListSecrets ListServices ListStorage ListSyncs
-    ListTagPins ListTasks ListTokens ListUsers LocateDirectories PauseSync PreviewDrainFiles
-    PreviewVolumeFiles PullImages RemoveDnsNames RemoveOrphans RemoveProject RemoveStorage
-    RemoveSync RemoveWebSessions ReplaceAuthority RestartServices RetireAuthorities
+    ApplyCompose ApplyLargeProject ApplyProject CheckDrain CheckPermissions ControlServices Deploy
+    DiffRevisions ExplainService GetAuthority GetClusterInfo GetConfig GetIngress GetLargeProject
+    GetNode GetProject GetProtection GetRebalancing GetReboot GetSecretsKeys GetService GetStatus
+    GetSupportReport GetTakeover GetTask GetUpgrade GetUsageHistory GetWeb InspectData InspectImages
+    ListAlertTargets ListBackupTargets ListComposeProjects ListDeployKeys ListDnsNames ListEvents
+    ListJobs ListNodes ListProblems ListProjects ListProtectedVolumes ListRegistryLogins
+    ListReleases ListReplicatedVolumes ListRevisions ListRisks ListSecrets ListServices ListStorage
+    ListSyncs ListTagPins ListTasks ListTokens ListUsers LocateDirectories PauseSync
+    PreviewDrainFiles PreviewVolumeFiles PullImages RemoveDnsNames RemoveOrphans RemoveProject
+    RemoveStorage RemoveSync RemoveWebSessions ReplaceAuthority RestartServices RetireAuthorities
     RetireSecretsKeys RevertProject RevertService RotateGossipKey RotateSecretsKey RunService
-    RunSync ScaleServices SetNetworkEncryption SetTagPins SnapshotProject StreamLogs TearDownProject
-    UpdateCluster UpdateEntry UpdateNode UpdateProtection UpdateRebalancing UpdateWeb Wait Watch
+    RunSync ScaleServices SetAlertTarget SetNetworkEncryption SetSecret SetSync SetTagPins
+    SnapshotProject StreamLogs TearDownProject TestAlertTarget UpdateCluster UpdateEntry UpdateNode
+    UpdateProtection UpdateRebalancing UpdateWeb Wait Watch
 """
 REFUSING_RPCS = """
-    AddDnsNames BackUpCluster BackUpVolume CancelVolumeOperation CheckDrain ControlServices
-    CopyFromTask CopyToTask CopyVolume CreateDeployKey CreateToken CreateWebLink CreateWebSession
-    DismissLostWrites DownloadBundle EndTakeover ExchangeDeployKey Exec ExplainDns FetchImage
-    ForkVolume ForwardPort GetConfig GetDaemonLogs GetWebSession IssueNodeLogin Join ListBackups
-    ListMembers LoadImage MoveVolume PlanRebalance PromoteReplica PromoteService ReadComposeFile
-    RecoverVolume RemoveAlertTarget RemoveBackupTarget RemoveBackups RemoveDeployKey
-    RemoveKeptSecret RemoveNode RemoveToken RemoveUser RenewCertificate RenewIngressCertificates
-    RestoreVolume RevertProjectData SendDirectory SetAlertTarget SetBackupTarget SetNodeLogin
-    SetSecret SetSilence SetSync SetUser StartReboot StartTakeover StartUpgrade StartWebLogin
-    StopRun TestAlertTarget TransferVolume UpdateDirectory UpdateReboot UploadBundle VerifyBackup
+    AddDnsNames BackUpCluster BackUpVolume CancelVolumeOperation CopyFromTask CopyToTask CopyVolume
+    CreateDeployKey CreateToken CreateWebLink CreateWebSession DismissLostWrites DownloadBundle
+    EndTakeover ExchangeDeployKey Exec ExplainDns FetchImage ForkVolume ForwardPort GetDaemonLogs
+    GetWebSession IssueNodeLogin Join ListBackups ListMembers LoadImage MoveVolume PlanRebalance
+    PromoteReplica PromoteService ReadComposeFile RecoverVolume RemoveAlertTarget RemoveBackupTarget
+    RemoveBackups RemoveDeployKey RemoveKeptSecret RemoveNode RemoveToken RemoveUser
+    RenewCertificate RenewIngressCertificates RestoreVolume RevertProjectData SendDirectory
+    SetBackupTarget SetNodeLogin SetSilence SetUser StartReboot StartTakeover StartUpgrade
+    StartWebLogin StopRun TransferVolume UpdateDirectory UpdateReboot UploadBundle VerifyBackup
 """
 # The arguments with which a command changes nothing. Each also runs with `--format json` and with
 # `--show-values`, if it has them.
@@ -116,11 +119,25 @@ def list_command_parsers():
     return parsers
 
 
-def _build_requests(method, task_id, *, asks):
+def _list_own_fields(cluster):
+    """Return what some RPCs need besides the name of a service."""
+    return {
+        "CheckDrain": {"nodes": "n1"},
+        "ControlServices": {"action": ServiceAction.RESTART.value, "services": "worker"},
+        "GetConfig": {"config": "page"},
+        "SetAlertTarget": {"url": f"http://{cluster.server}/{Planted.ALERT_URL}/new"},
+        "SetSecret": {"key": "first", "content": Planted.SECRET.encode()},
+        "SetSync": {"replace": True},
+        "TestAlertTarget": {"name": "plain"},
+    }
+
+
+def _build_requests(cluster, method, task_id, *, asks):
     """Return an RPC's request for the failing service; for a list, also one without a filter."""
     flags = ("with_diagnosis", "with_ended", "with_history", "with_image_config", "is_quick")
     common = dict.fromkeys(flags, True) | {"dry_run": True, "with_values": asks}
     named = {"project": "shop", "service": "worker", "node": "n1", "task_id": task_id}
+    named |= _list_own_fields(cluster).get(method, {})
     request = build_request(method, **common, **named, from_revision=2, to_revision=1)
     # These respond with the differences from what is deployed.
     if method in ("Deploy", "ApplyLargeProject", "ApplyProject"):
@@ -131,6 +148,9 @@ def _build_requests(method, task_id, *, asks):
         request.files.add(path="compose.yaml", content=json.dumps({"services": services}).encode())
     elif method == "ScaleServices":
         request.scales.add(service="worker", replicas=2)
+    elif method == "SetSync":
+        request.spec.CopyFrom(to_proto(cluster.sync_spec, type(request.spec)))
+        request.credentials.password = Planted.SYNC_LOGIN
     is_list = method.startswith(("List", "Watch")) and "shop" in str(request)
     return [request, build_request(method, **common)] if is_list else [request]
 
@@ -143,7 +163,7 @@ async def call_rpcs(cluster, user, task_id, empty_doors):
     async with client_channel(cluster.address, cluster.tls[user]) as channel:
         for method, rpc in RPCS.items():
             for asks in (True,) if method in empty_doors else (True, False):
-                for request in _build_requests(method, id_bytes(task_id), asks=asks):
+                for request in _build_requests(cluster, method, id_bytes(task_id), asks=asks):
                     yield method, asks, await send_request(channel, rpc, request)
 
 

@@ -148,6 +148,7 @@ class PlantedCluster:
         self.address, self.metrics_address = (HostPort("127.0.0.1", p) for p in free_ports(2))
         self.engine = FakeEngine(SystemClock().unix_s, programs={("fail",): _FAILING})
         self.alerts, self.setup_output, self.tls, self.settings = {}, [], {}, {}
+        self.sync_spec = None
         self.schedulers, self.server, self._repository = [], "", None
 
     @property
@@ -206,6 +207,7 @@ class PlantedCluster:
                 "FLAVOUR": Planted.LOGGED_VARIABLE if is_planted else "unmarked",
             },
             "secrets": ["first", "second"],
+            "configs": ["page"],
             "restart": "always",
             "deploy": {"update_config": {"failure_action": "continue", "monitor": "10ms"}},
         }
@@ -221,7 +223,8 @@ class PlantedCluster:
             origin = f"http://ci:{Planted.CHECKOUT_LOGIN}@{self.server}/shop.git"
             self._repository = GitRemote(self.directory / "shop")
             self._repository.git("remote", "add", "origin", origin)
-        text = json.dumps({"name": "shop", "services": services, "secrets": declared})
+        parts = {"services": services, "secrets": declared, "configs": {"page": {"content": "hi"}}}
+        text = json.dumps({"name": "shop", **parts})
         files = {"compose.yaml": text, "first": secret, "second": Planted.LOGGED_SECRET}
         self._repository.commit(files)
 
@@ -329,7 +332,7 @@ async def _deploy_twice(cluster, root):
 async def _add_urls(cluster, root, git_url, git_ca):
     """Add a sync whose server repeats the login that it refuses, and two alert targets."""
     credentials = SyncCredentials(password=Planted.SYNC_LOGIN, ca_certificates=git_ca)
-    spec = SyncSpec(f"{git_url}/shop", interval_s=3_600.0)
+    spec = cluster.sync_spec = SyncSpec(f"{git_url}/shop", interval_s=3_600.0)
     await root.set_sync("shop", spec, credentials, replace=True)
     with_login = SyncSpec(spec.url.replace("//", f"//git:{Planted.SYNC_LOGIN}@"))
     bucket = BackupTargetSpec(f"s3:http://id:{Planted.BACKUP_LOGIN}@{cluster.server}/bucket")

@@ -17,6 +17,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from dray.cli.workflows.ingress import port_probes
+from dray.scheduler.api.confidential import may_hold_values
 from tests.contract.client.raw_calls import RPCS
 from tests.contract.leaks import doors
 from tests.contract.leaks.planted_cluster import USERS, Planted, find_planted, run_planted_cluster
@@ -74,6 +75,9 @@ def servers(tmp_path, monkeypatch):
 def test_every_rpc_and_command_has_a_row():
     """Add a new one to `doors.py`, with a request that makes it show what it can."""
     assert sorted(f"{doors.RESPONDING_RPCS} {doors.REFUSING_RPCS}".split()) == sorted(RPCS)
+    refusing = doors.REFUSING_RPCS.split()
+    unread = {name for name in refusing if may_hold_values(RPCS[name].output_type)}
+    assert unread == {"PromoteService", "RevertProjectData"}  # they need a canary, or a pool
     listed = [*doors.ARGUMENTS_BY_COMMAND, *doors.split_names(doors.UNREAD_COMMANDS)]
     assert sorted(listed) == sorted(doors.list_command_parsers())
 
@@ -130,6 +134,7 @@ async def test_planted_values_are_found_only_where_they_may_be_shown(
     with capture_logs() as logged:
         async with run_planted_cluster(tmp_path, *servers, monkeypatch) as cluster:
             readings = await read_everything(cluster)
+    assert "Cause: it failed with exit code 3" in json.dumps(cluster.list_alerts("plain"))
     audit = [entry for entry in logged if "method" in entry]
     assert {entry.get("user") for entry in audit} >= USERS.keys()
     readings += [Reading("audit", repr(audit)), Reading("daemon log", repr(logged))]
