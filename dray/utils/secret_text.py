@@ -7,12 +7,13 @@ not guessed at: see `dray.cluster.confidential`. The functions are pure, and tak
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 HIDDEN: Final = "(hidden)"
-"""Stands for a value. Schedulers refuse it in a confidential field, so it is never stored."""
+"""Stands for a value. Schedulers refuse it in a spec that does not come from Compose files."""
 # Keys of a service whose values are shown even if others may come from an encrypted env file.
 PUBLIC_PATHS: Final = ("image", "deploy.replicas", "deploy.resources", "secrets", "configs")
 _KNOWN_LENGTH_MIN: Final = 6  # characters; a shorter value would match ordinary words
@@ -104,10 +105,11 @@ def hide_known_text(text: str, values: Iterable[str]) -> str:
     return hide_known_values(text.encode(errors="replace"), values).decode(errors="replace")
 
 
-def hide_in_quotes(message: str, texts: Iterable[str]) -> str:
-    """Return a message without the secrets in the texts that it quotes; its own words stay."""
-    for text in texts:
-        message = message.replace(text, hide_secrets(text))
+def hide_arguments(message: str, command: Sequence[str]) -> str:
+    """Return an engine's error without the arguments in a command that was written as one word."""
+    if command and (found := re.match(r"\s*[^\s=]+[\s=]", command[0])):
+        for text in (command[0], json.dumps(command[0], ensure_ascii=False)[1:-1]):
+            message = message.replace(text, found[0] + HIDDEN)
     return message
 
 

@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster.quotes import add_quote
 from dray.model import (
     FactView,
     MemberState,
@@ -165,8 +166,8 @@ def decide_unhealthy_stop(
         slots_ahead: The replicas whose restarts come first; empty: it is its turn; None: unknown.
         was_healthy: The task's check has passed before.
     """
-    parts = (REASON_BY_CAUSE[StopCause.UNHEALTHY], check_failure[:_CHECK_FAILURE_LENGTH_MAX])
-    reason, action = ": ".join(filter(None, parts)), rules.on_unhealthy
+    failure = check_failure[:_CHECK_FAILURE_LENGTH_MAX]
+    reason, action = add_quote(REASON_BY_CAUSE[StopCause.UNHEALTHY], failure), rules.on_unhealthy
     would_end = rules.restart.condition is RestartCondition.NONE and not rules.is_job
     if action is UnhealthyAction.KEEP or would_end:
         return Keep(reason)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
+from dray.cluster.quotes import add_quote
 from dray.model import (
     Health,
 )
@@ -238,9 +239,7 @@ TaskEvent: TypeAlias = (
 
 def format_exit_reason(event: ContainerExited) -> str:
     """Return why a container exited, for users; empty if there is nothing to report."""
-    reason = _describe_exit(event)
-    full_reason = f"{reason}: {event.detail}" if event.detail else reason
-    return full_reason[:REASON_LENGTH_MAX]
+    return add_quote(_describe_exit(event), event.detail)[:REASON_LENGTH_MAX]
 
 
 def _describe_exit(event: ContainerExited) -> str:

@@ -8,6 +8,7 @@ from typing import Final
 
 from dray.clock import Clock
 from dray.cluster.confidential import describe_hook
+from dray.cluster.quotes import add_quote
 from dray.errors import DrayError, NotFound
 from dray.model import ContainerSpec, Hook
 from dray.node.agent.core.stop_gate import Stop, StopCause
@@ -107,4 +108,4 @@ async def execute_hook(
         return ""
     output = hide_known_values(output, (*hidden, *list_passwords(hook.environment)))
     tail = format_output_tail(output[-HOOK_OUTPUT_BYTES_MAX:])
-    return f"failed with exit code {status}" + (f": {tail}" if tail else "")
+    return add_quote(f"failed with exit code {status}", tail)

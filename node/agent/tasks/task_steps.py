@@ -119,7 +119,7 @@ from dray.node.volumes.local.directories import LocalDirectories
 from dray.node.volumes.local.mirrors import Mirrors
 from dray.templates.swarm import expand_file_content
 from dray.utils.polling import poll
-from dray.utils.secret_text import hide_in_quotes, hide_known_text, hide_known_values
+from dray.utils.secret_text import hide_arguments, hide_known_text, hide_known_values
 
 LOG_TAIL_LINES: Final = 60  # an error and its stack
 LOG_TAIL_BYTES_MAX: Final = 16_384
@@ -690,7 +690,7 @@ class TaskStepExecutor:
                 result = replace(result, message=f"{remark}: {result.message}")
             spec = work.spec_entry.template.container
             words = (*(spec.entrypoint or ()), *(spec.command or ()))
-            message = hide_known_text(hide_in_quotes(result.message, words), hidden)
+            message = hide_known_text(hide_arguments(result.message, words), hidden)
             earlier = self._start_refusals.pop(state.task_id, ())
             if blames_container(result, has_run=bool(state.earlier_start_unix_s)):
                 self._start_refusals[state.task_id] = (*earlier[-1:], message)

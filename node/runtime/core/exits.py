@@ -6,6 +6,7 @@ import itertools
 import re
 from typing import Final
 
+from dray.cluster.quotes import add_quote
 from dray.errors import InvalidRequest
 from dray.utils.secret_text import hide_secrets
 from dray.utils.terminal_text import to_plain_text
@@ -91,8 +92,7 @@ def describe_check_failure(exit_code: int, output: str) -> str:
     if exit_code < 0:
         line = _to_plain_line(output).removesuffix(": unknown")  # runc's empty ending
         return line if len(line) <= OUTPUT_LENGTH_MAX else line[: OUTPUT_LENGTH_MAX - 1] + "…"
-    tail = join_output(_find_exception(output) or output)
-    return f"exit code {exit_code}: {tail}" if tail else f"exit code {exit_code}"
+    return add_quote(f"exit code {exit_code}", join_output(_find_exception(output) or output))
 
 
 def _find_exception(text: str) -> str:

@@ -167,6 +167,8 @@ class AlertDispatcher:
         problems, causes = self._diagnose(state, delivery, news, known)
         if delivery.record.target.includes_logs:
             problems = await add_log_tails(self._environment.relays, state, problems)
+        else:
+            problems, causes = list(map(omit_output, problems)), list(map(omit_output, causes))
         leader = self._environment.leadership.leader()
         node = state.snapshot.nodes.get(leader.node_id) if leader and leader.node_id else None
         name = node.name if node else str(leader.address) if leader else "the leader"
@@ -180,7 +182,7 @@ class AlertDispatcher:
         news: Sequence[TrackedProblem],
         known: Sequence[TrackedProblem],
     ) -> tuple[list[Problem], list[Problem]]:
-        """Return the news as far as the target may see them, and their causes sent earlier."""
+        """Return the news as `dray status` shows them, and their causes that were sent earlier."""
         current = {(symptom.key, symptom.problem.kind): symptom for symptom in self.symptoms[::-1]}
         failures = []
         for item in (*news, *known):
@@ -192,13 +194,6 @@ class AlertDispatcher:
                 )
                 failures.append(replace(symptom, problem=problem))
         diagnosed = complete_problems(state, failures)
-        plain_causes = {symptom.key: symptom.plain_cause for symptom in failures}
-
-        def disclose(problem: Problem, plain_cause: str = "") -> Problem:
-            is_wanted = delivery.record.target.includes_logs
-            return problem if is_wanted else omit_output(problem, plain_cause)
-
-        diagnosed = {key: disclose(item, plain_causes[key]) for key, item in diagnosed.items()}
         delivery.cause_by_key = {
             key: diagnosed[key].caused_by
             if key in diagnosed
@@ -210,7 +205,7 @@ class AlertDispatcher:
         missing = {problem.caused_by for problem in problems} - set(map(identify_problem, problems))
         causes = [problem for problem in diagnosed.values() if identify_problem(problem) in missing]
         without_symptom = [
-            replace(disclose(item.problem), caused_by=delivery.cause_by_key[_get_key(item)])
+            replace(item.problem, caused_by=delivery.cause_by_key[_get_key(item)])
             for item in news
             if item.problem.ended_unix_s or _get_key(item) not in diagnosed
         ]

@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 from dray.clock import Clock
 from dray.cluster.relay_messages import OpenRelay
 from dray.errors import DrayError
-from dray.model import Autoscale, QueueTarget, ServiceKey
+from dray.model import Autoscale, EnvVar, QueueTarget, ServiceKey
 from dray.scheduler.features.autoscaling.prometheus import ServingTaskLookup, query_prometheus
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.scaling.metric_values import MetricValue, parse_queue_output
@@ -73,12 +73,14 @@ class ExternalMetrics:
         serving: AssignedTask | None,
         find_serving_task: ServingTaskLookup,
         group: asyncio.TaskGroup,
+        environment: Sequence[EnvVar] = (),
     ) -> dict[str, MetricValue]:
         """Return the latest results by target, and start the measurements that are due.
 
         Args:
             serving: One of its serving tasks, or None.
             group: Runs the measurements.
+            environment: The service's variables, whose values a problem must not quote.
         """
         results = {}
         if autoscale.prometheus is not None:
@@ -93,7 +95,7 @@ class ExternalMetrics:
                 key, autoscale.prometheus, measure, group
             )
         if autoscale.queue is not None:
-            measure = partial(self._measure_queue_length, autoscale.queue, serving)
+            measure = partial(self._measure_queue_length, autoscale.queue, serving, environment)
             results["queue"] = self._get_value_and_refresh(key, autoscale.queue, measure, group)
         return results
 
@@ -137,7 +139,7 @@ class ExternalMetrics:
                 measurement.is_in_progress = False
 
     async def _measure_queue_length(
-        self, target: QueueTarget, serving: AssignedTask | None
+        self, target: QueueTarget, serving: AssignedTask | None, environment: Sequence[EnvVar]
     ) -> MetricValue:
         """Run a command in a container, and read the number that it prints."""
         if serving is None:
@@ -154,4 +156,4 @@ class ExternalMetrics:
                 exit_code = chunk.exit_code if chunk.exit_code is not None else exit_code
                 if len(output) > _OUTPUT_BYTES_MAX:
                     return MetricValue(problem="the command printed more than a number")
-        return parse_queue_output(output, exit_code)
+        return parse_queue_output(output, exit_code, (item.value or "" for item in environment))

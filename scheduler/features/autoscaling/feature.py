@@ -106,7 +106,12 @@ class ScalingLoop:
             serving = first_serving_task(tasks, observed)
             find_serving_task = partial(_serving_task_of, snapshot, memory, key.project)
             answers = self._external_metrics.poll_metric_values(
-                key, autoscale, serving, find_serving_task, group
+                key,
+                autoscale,
+                serving,
+                find_serving_task,
+                group,
+                record.spec.task.container.environment,
             )
             traffic = memory.traffic
             per_s = (

@@ -13,6 +13,9 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from dray.cluster.quotes import add_quote
+from dray.utils.secret_text import hide_known_text, hide_secrets, list_secret_values
+
 QUOTED_CHARS_MAX: Final = 100  # of an invalid response that an error message quotes
 
 
@@ -44,13 +47,19 @@ def parse_prometheus_response(body: bytes) -> MetricValue:
         return MetricValue(problem="the response is not a number from Prometheus")
 
 
-def parse_queue_output(output: bytes, exit_code: int | None) -> MetricValue:
-    """Return the number that a command has printed."""
+def parse_queue_output(
+    output: bytes, exit_code: int | None, hidden: Iterable[str] = ()
+) -> MetricValue:
+    """Return the number that a command has printed; a problem shows no `hidden` value."""
     text = output.decode(errors="replace").strip()
     if exit_code:
-        detail = f": {text[:QUOTED_CHARS_MAX]}" if text else ""
-        return MetricValue(problem=f"the command failed with exit code {exit_code}{detail}")
-    return _parse_number(text)
+        problem = f"the command failed with exit code {exit_code}"
+    elif (value := _parse_number(text)).problem:
+        problem = "the command printed no valid number for scaling"
+    else:
+        return value
+    quoted = hide_secrets(hide_known_text(text, list_secret_values(hidden)))
+    return MetricValue(problem=add_quote(problem, quoted[:QUOTED_CHARS_MAX]))
 
 
 def _parse_number(text: str) -> MetricValue:

@@ -282,7 +282,6 @@ def _build_failure_symptom(
         _build_problem(key, message, "logs"),
         may_follow_update=not any(is_unavailable(state, other) for other in dependencies),
         may_follow_dependency=True,
-        plain_cause=message,
     )
 
 

@@ -37,8 +37,6 @@ class Symptom:
         node_advice: What helps if a lost node is its cause; it comes first in that node's advice.
         is_warning: It is shown beside the verdict; its grace period must be endless.
         shown_below: Another problem from the same event, with which it counts as one.
-        plain_cause: What is known of its cause without quoting a program's output or a variable,
-            for alerts without logs; empty: nothing.
     """
 
     topic: str
@@ -58,7 +56,6 @@ class Symptom:
     node_advice: NextAction | None = None
     is_warning: bool = False
     shown_below: ProblemKey | None = None
-    plain_cause: str = ""
 
     @property
     def key(self) -> ProblemKey:

@@ -168,7 +168,8 @@ async def test_a_problem_whose_symptom_is_gone_is_listed_as_no_longer_seen(monke
 async def test_a_target_that_an_earlier_release_stored_gets_no_container_output():
     """A task's reason quotes its last line, and so does the stored problem that ends."""
     task = a_task(1, a_slot(1))
-    failed = replace(running(task), state=AttemptState.FAILED, exit_code=3, reason="no table")
+    cause = "it failed with exit code 3"
+    failed = replace(running(task), state=AttemptState.FAILED, reason=f"{cause}: no table")
     async with receiving() as receiver, cluster() as made, made.client() as root:
         await made.register(a_node(1))
         await root.apply_project(project_of(a_service(replicas=1)))
@@ -184,7 +185,8 @@ async def test_a_target_that_an_earlier_release_stored_gets_no_container_output(
             made.report(running(task))
             made.lead()
             resolved = await receiver.next_accepted()
-    assert firing["text"].startswith("shop/web keeps crashing\nCause: exit code 3\n")
+    assert firing["text"].startswith(f"shop/web keeps crashing\nCause: {cause}\n")
+    assert f"shop/web. It was: its container keeps crashing: {cause}\n" in resolved["text"]
     assert resolved["status"] == "resolved"
     assert "no table" not in json.dumps([firing, resolved])
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from dray.clock import Clock
+from dray.cluster.quotes import add_quote
 from dray.cluster.verification import FAILED_START_KEY
 from dray.daemon.tasks import convert_foreign_cancellation
 from dray.data.catalogue import REDIS, STORE_BY_NAME
@@ -225,7 +226,7 @@ async def _wait_until_healthy(
                 within = format_duration(timeout_s)
                 problem = f"{service} did not become healthy on the restored data within {within}"
                 if check_failure:
-                    problem += f"; its health check failed: {check_failure}"
+                    problem = add_quote(f"{problem}; its health check failed", check_failure)
                 break
         await clock.sleep(POLL_INTERVAL_S)
     log_tail = await _read_log_tail(runtime, container_id, hidden)

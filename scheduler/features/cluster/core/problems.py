@@ -265,7 +265,7 @@ def list_cluster_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> It
             problem = Problem(
                 ProblemKind.CLUSTER, f"etcd {server.endpoint}", message=server.problems[0]
             )
-            yield Symptom("etcd", FAULT_GRACE_S, problem, plain_cause=problem.message)
+            yield Symptom("etcd", FAULT_GRACE_S, problem)
     for message in describe_skipped(state):
         topic = hashlib.sha256(message.partition(":")[0].encode()).hexdigest()[:16]
         yield Symptom(

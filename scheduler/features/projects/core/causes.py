@@ -65,7 +65,6 @@ class Cause:
     needed_nodes: tuple[str, ...] = ()
     waits_for_data: bool = False
     shown_below: ProblemKey | None = None
-    plain_cause: str = ""
 
 
 def find_cause(state: ClusterState, key: ServiceKey, tasks: Sequence[Task]) -> Cause:
@@ -140,8 +139,6 @@ def _find_task_cause(state: ClusterState, key: ServiceKey, task: Task) -> Cause:
             restart = suggest_for_service("restart", key, "restart its containers")
             return Cause("does not listen since its restart", text, (logs, restart))
         cause = _blame_attempt(state, key, task, failure)
-        if failure.exit_code is not None:
-            cause = replace(cause, plain_cause=f"exit code {failure.exit_code}")
         limits = state.snapshot.services[key].spec.task.container.limits
         if failure.exit_code == _KILLED_EXIT_CODE and not limits.memory_bytes:
             cause = replace(cause, shown_below=("memory", task.node_name))  # if the node lacks any
@@ -335,7 +332,6 @@ def _blame_lost_data(
         may_follow_update=False,
         needed_nodes=tuple(loss.volume.node for loss in volumes),
         waits_for_data=True,
-        plain_cause=text,
     )
 
 
@@ -374,7 +370,7 @@ def _blame_image(text: str, image: str = "") -> Cause:
 def _blame_placement(key: ServiceKey, text: str) -> Cause:
     explain = suggest_for_service("explain", key, "see what each node lacks")
     fix = suggest("dray up", "after changing the file; or add a node")
-    return Cause("fits on no node", text, (explain, fix), plain_cause=text)
+    return Cause("fits on no node", text, (explain, fix))
 
 
 def _blame_dependency(key: ServiceKey, text: str) -> Cause:

@@ -314,7 +314,6 @@ def _build_symptom(topic: str, grace_s: float, problem: Problem, cause: Cause) -
         needed_nodes=cause.needed_nodes,
         waits_for_data=cause.waits_for_data,
         shown_below=cause.shown_below,
-        plain_cause=cause.plain_cause,
     )
 
 
@@ -365,8 +364,7 @@ def _list_scheduled_job_symptoms(
         problem = _describe(
             ProblemKind.JOB, key, f"run {number} failed", reason, headline, *actions, step="logs"
         )
-        plain_cause = f"exit code {last.exit_code}"
-        yield Symptom("job", 0.0, problem, may_follow_update=True, plain_cause=plain_cause)
+        yield Symptom("job", 0.0, problem, may_follow_update=True)
 
 
 def _describe_blocking_runs(state: ClusterState, job: ServiceRecord) -> Iterator[str]:

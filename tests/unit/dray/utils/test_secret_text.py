@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.utils.secret_text import (
-    hide_in_quotes,
+    hide_arguments,
     hide_known_values,
     hide_secrets,
     hide_value,
@@ -104,12 +104,12 @@ def test_output_loses_known_values_but_not_short_ones() -> None:
 
 @pytest.mark.parametrize(
     ("command", "shown"),
-    [("redis --requirepass x", "redis --requirepass (hidden)"), ("/etc/passwd", "/etc/passwd")],
+    [("app x y", "app (hidden)"), ("--to=x", "--to=(hidden)"), ("/etc/passwd", "/etc/passwd")],
 )
-def test_an_engines_error_loses_only_the_password_in_its_command(command: str, shown: str) -> None:
+def test_an_engines_error_loses_only_the_arguments_in_its_command(command: str, shown: str) -> None:
     """The cause after it looks like the value of a name such as passwd."""
     template = 'exec: "{}": permission denied'
-    assert hide_in_quotes(template.format(command), [command]) == template.format(shown)
+    assert hide_arguments(template.format(command), [command]) == template.format(shown)
 
 
 def test_mysql_s_remark_that_a_password_was_given_stays():

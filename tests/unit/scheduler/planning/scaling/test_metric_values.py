@@ -49,15 +49,17 @@ def test_a_prometheus_response_parses_to_a_number_or_a_problem(
     ("output", "exit_code", "value", "problem"),
     [
         (b" 17\n", 0, 17.0, ""),
-        (b"", 0, None, "'' is not a valid number"),
-        (b"-1", 0, None, "'-1' is not a valid number"),
+        (b"", 0, None, "printed no valid number"),
+        (b"-1", 0, None, "no valid number for scaling; its log ends with: -1"),
         (b"no route", 1, None, "exit code 1: no route"),
+        (b"100000", 0, 100_000.0, ""),
+        (b"bad login 100000", 1, None, "exit code 1: bad login (hidden)"),
     ],
 )
 def test_command_output_parses_to_a_number_or_a_problem(
     output: bytes, exit_code: int, value: float | None, problem: str
 ) -> None:
     """The number, if the command succeeded."""
-    answer = parse_queue_output(output, exit_code)
+    answer = parse_queue_output(output, exit_code, hidden=["100000"])
     assert answer.value == value
     assert problem in answer.problem
