@@ -128,6 +128,7 @@ async def test_tokens_work_until_their_ca_retires(authority):
     async with cluster(authority=authority) as made:
         made.lead()
         async with made.client(tls=user(authority, "root")) as root:
+            await root.set_network_encryption(encrypt=False)  # or no second node may join
             before = await token_for(root, authority, TokenKind.WORKER)
             for _ in range(2):
                 await root.replace_authority()
