@@ -86,7 +86,9 @@ async def _fetch_ports(
         raise FailedPrecondition(f"{name.service} is not running", hint="see `dray ps -a`")
     if all(task.state.name in ("COMPLETED", "FAILED") for task in tasks):
         context.warn(f"warning: {name.service} is not running")
-    return tuple(expand_ports(service.record.spec.ports))
+    # A task has them with its node's default address.
+    ports = next((task.ports for task in tasks if task.ports), service.record.spec.ports)
+    return tuple(expand_ports(ports))
 
 
 def _format_address(port: PublishedPort) -> str:

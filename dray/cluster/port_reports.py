@@ -50,10 +50,13 @@ class PortReport:
         services: One for each service with ports in ingress mode.
         busy_ports: Ports in either mode that a service wants, and another program has held for 3 s;
             at most 256.
+        default_address: The address of the ports that name none, from its engine's settings; empty:
+            all.
     """
 
     services: tuple[ServicePorts, ...] = ()
     busy_ports: tuple[str, ...] = ()
+    default_address: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -117,6 +117,8 @@ class ComposeContainer:
         stop_grace_s: In a takeover: seconds between its stop signal and the kill.
         adopted_volumes: In a takeover: the volumes that the project adopts, each with its key, by
             Docker's name.
+        bound_ports: The ports that name no address, once for each address that Docker has bound
+            them to. A stored takeover has them only if the node would choose another address.
     """
 
     container_id: str
@@ -133,6 +135,7 @@ class ComposeContainer:
     stage: int = 0
     stop_grace_s: float = 0.0
     adopted_volumes: StringMap = ()
+    bound_ports: tuple[PublishedPort, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.clock import Clock, SystemClock
-from dray.cluster.ingress import PROXY
+from dray.cluster.default_addresses import choose_default_address
 from dray.cluster.port_reports import PortRefusal, ServicePorts, digest_ports
 from dray.errors import DrayError
 from dray.model import (
@@ -156,8 +156,7 @@ class LoadBalancerTable:
 
     def get_default_address(self, project: str) -> str:
         """Return the address of a project's ports that name none; empty: all."""
-        # Enabling the ingress proxies is a request to serve the outside.
-        return "" if project == PROXY.project else self._port_policy.default_address
+        return choose_default_address(project, self._port_policy.default_address)
 
     def inherit_previous_table(self, listing: str) -> None:
         """Serve the previous daemon's table as well, until `end_handover`; not written yet.

@@ -26,13 +26,14 @@ class PortReporter:
         self._claims = claims
         self._clock = clock
         self._services: tuple[ServicePorts, ...] = ()
+        self._default_address = ""
         self._tracker: BusyPortTracker[PortClaim] = BusyPortTracker()
         self._changed = asyncio.Event()
 
-    def record_write(self, services: tuple[ServicePorts, ...]) -> None:
+    def record_write(self, services: tuple[ServicePorts, ...], default_address: str) -> None:
         """Record the ports of a table that the kernel has accepted."""
-        if services != self._services:
-            self._services = services
+        if (services, default_address) != (self._services, self._default_address):
+            self._services, self._default_address = services, default_address
             self._changed.set()
 
     async def send_reports(self, send: Callable[[PortReport], Awaitable[None]]) -> None:
@@ -41,7 +42,7 @@ class PortReporter:
         while True:
             self._changed.clear()
             busy = await self._find_busy_ports()
-            if (report := PortReport(self._services, busy)) != sent:
+            if (report := PortReport(self._services, busy, self._default_address)) != sent:
                 await send(report)
                 sent = report
             await wait_for_first(self._changed.wait(), sleep_in_step(self._clock, PROBE_INTERVAL_S))

@@ -328,7 +328,7 @@ class TableWriter:
         self._faults.replace_faults("table", balancer.problems() + self._route_problems)
         self._faults.replace_faults("ipv6", ipv6_problems)
         self._faults.replace_refusals(ports)
-        self.port_reporter.record_write(ports)
+        self.port_reporter.record_write(ports, self._port_policy.default_address)
 
     def _require_balancer(self) -> LoadBalancerTable:
         if self._balancer is None:

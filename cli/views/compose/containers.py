@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.compose.formats import Row, format_duration
@@ -143,7 +143,11 @@ def build_ps_row(container: Container, now_s: float, *, is_truncated: bool) -> R
     ]
     if is_truncated:
         command, sources = shorten_fields(command, sources)
-    publishers = list_publishers(spec) if container.state in _UP_STATES else []
+    # A task has them with its node's default address.
+    ports = (container.task and container.task.ports) or spec.ports
+    publishers = (
+        list_publishers(replace(spec, ports=ports)) if container.state in _UP_STATES else []
+    )
     return {
         "Command": json.dumps(command, ensure_ascii=False),
         "CreatedAt": f"{created:%Y-%m-%d %H:%M:%S} +0000 UTC",

@@ -2170,6 +2170,9 @@ class PortReport(_message.Message):
 
     SERVICES_FIELD_NUMBER: _builtins.int
     BUSY_PORTS_FIELD_NUMBER: _builtins.int
+    DEFAULT_ADDRESS_FIELD_NUMBER: _builtins.int
+    default_address: _builtins.str
+    """The address of the ports that name none, from its engine's settings; empty: all."""
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServicePorts]:
         """One for each service with ports in ingress mode."""
@@ -2183,10 +2186,11 @@ class PortReport(_message.Message):
         *,
         services: _abc.Iterable[Global___ServicePorts] | None = ...,
         busy_ports: _abc.Iterable[_builtins.str] | None = ...,
+        default_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_ports", b"busy_ports", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_ports", b"busy_ports", "default_address", b"default_address", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

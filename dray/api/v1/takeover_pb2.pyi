@@ -259,6 +259,7 @@ class ComposeContainer(_message.Message):
     STAGE_FIELD_NUMBER: _builtins.int
     STOP_GRACE_S_FIELD_NUMBER: _builtins.int
     ADOPTED_VOLUMES_FIELD_NUMBER: _builtins.int
+    BOUND_PORTS_FIELD_NUMBER: _builtins.int
     container_id: _builtins.str
     """The container's id."""
     name: _builtins.str
@@ -297,6 +298,12 @@ class ComposeContainer(_message.Message):
     def adopted_volumes(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """In a takeover: the volumes that the project adopts, each with its key, by Docker's name."""
 
+    @_builtins.property
+    def bound_ports(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.PublishedPort]:
+        """The ports that name no address, once for each address that Docker has bound them to. A stored
+        takeover has them only if the node would choose another address.
+        """
+
     def __init__(
         self,
         *,
@@ -314,10 +321,11 @@ class ComposeContainer(_message.Message):
         stage: _builtins.int = ...,
         stop_grace_s: _builtins.float = ...,
         adopted_volumes: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+        bound_ports: _abc.Iterable[_spec_pb2.PublishedPort] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["setup", b"setup"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_volumes", b"adopted_volumes", "container_id", b"container_id", "has_completed", b"has_completed", "is_running", b"is_running", "is_serving", b"is_serving", "listening_ports", b"listening_ports", "name", b"name", "number", b"number", "ports", b"ports", "restart_policy", b"restart_policy", "service", b"service", "setup", b"setup", "stage", b"stage", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_volumes", b"adopted_volumes", "bound_ports", b"bound_ports", "container_id", b"container_id", "has_completed", b"has_completed", "is_running", b"is_running", "is_serving", b"is_serving", "listening_ports", b"listening_ports", "name", b"name", "number", b"number", "ports", b"ports", "restart_policy", b"restart_policy", "service", b"service", "setup", b"setup", "stage", b"stage", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

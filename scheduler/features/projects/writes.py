@@ -67,6 +67,7 @@ from dray.scheduler.commands.writer import DraftMaker, with_leader_reports
 from dray.scheduler.features.images.lost_builds import commit_revert
 from dray.scheduler.features.projects.core.client_addresses import (
     list_client_address_warnings,
+    list_default_address_warnings,
     list_ipv6_client_notes,
 )
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
@@ -180,6 +181,10 @@ class ProjectWriteHandlers(Handlers):
         )
         if leader := state.leader_state:
             notes += tuple(list_client_address_warnings(spec, leader.observed.nodes))
+            # As stored, since an imported port keeps its addresses.
+            specs = tuple(record.spec for record in services_of(snapshot, spec.name).values())
+            stored = dataclasses.replace(spec, services=specs)
+            notes += tuple(list_default_address_warnings(stored, deployed, leader.observed.nodes))
             if snapshot.cluster.range6_cidr:
                 notes += tuple(list_ipv6_client_notes(spec, deployed, leader.observed.nodes))
         if request.write.dry_run and request.write.with_risks:

@@ -200,8 +200,18 @@ class TakeoverHandlers(Handlers):
         if not containers:
             raise NotFound(f"{node.name} has no containers of a Compose project {spec.name}")
         now_unix_s = self._environment.clock.unix_s()
+        state = self._states.current()
+        leader = state.leader_state
+        observed = leader.observed.nodes.get(node.node_id) if leader else None
         plan = await asyncio.to_thread(
-            plan_takeover, spec, containers, request.built_services, claims, now_unix_s
+            plan_takeover,
+            spec,
+            containers,
+            request.built_services,
+            claims,
+            now_unix_s,
+            default_address=observed.default_port_address if observed else "",
+            has_ipv6=bool(state.snapshot.cluster.range6_cidr),
         )
         if plan.obstacles:
             raise FailedPrecondition(

@@ -83,6 +83,7 @@ class NodeState:
     ingress_error: str = ""
     service_ports: Mapping[ServiceKey, ServicePorts] | None = None
     busy_ports: tuple[str, ...] = ()
+    default_port_address: str = ""
     entry: EntryReport | None = None
     floating: FloatingReport | None = None
     pulls: tuple[PullProgress, ...] = ()
@@ -130,6 +131,7 @@ class NodeState:
                 ingress_error=self.ingress_error,
                 service_ports=self.service_ports,
                 busy_ports=self.busy_ports,
+                default_port_address=self.default_port_address,
                 damaged_objects=self.damaged_objects,
                 conflicts=self.conflicts,
                 replaced_containers=self.replaced_containers,

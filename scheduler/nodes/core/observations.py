@@ -333,6 +333,7 @@ class Observations:
             case PortReport():
                 node.service_ports = {item.service: item for item in message.services}
                 node.busy_ports = message.busy_ports
+                node.default_port_address = message.default_address
                 return True
             case EntryReport():
                 node.entry = message

@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.cluster.crash_loops import is_looping, required_stable_uptime_s, restart_count
+from dray.cluster.default_addresses import bind_ports, choose_default_address
 from dray.cluster.node_messages import PullProgress
 from dray.model import (
     GLOBAL_KINDS,
@@ -167,7 +168,9 @@ class ClusterState:
             task.stop,
             usage,
             revision,
-            record.spec.ports if record else (),
+            self.bind_ports_on(
+                held.node_id, task.slot.project, record.spec.ports if record else ()
+            ),
             traffic_percent(self.snapshot, task.slot.service_key, task.service_revision),
             is_unheard=self.leader_state is not None
             and held.node_id in self.leader_state.silent_nodes,
@@ -278,6 +281,14 @@ class ClusterState:
         if isinstance(slot, AssignedTask):
             return self.task_view(slot, with_usage=with_usage)
         return self._vacant_slot_view(slot)
+
+    def bind_ports_on(
+        self, node_id: NodeId, project: str, ports: tuple[PublishedPort, ...]
+    ) -> tuple[PublishedPort, ...]:
+        """Return a project's ports with the addresses that they have on a node."""
+        node = self._node_observation(node_id) if ports else None
+        address = choose_default_address(project, node.default_port_address) if node else ""
+        return bind_ports(ports, address)
 
     def ports_of(self, slot: AssignedTask | SlotKey) -> tuple[PublishedPort, ...]:
         """Return the ports that one of `slots_of` has in replies."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
+from dray.cluster.port_ranges import merge_ports
 from dray.images import compute_content_digest, repository_of
 from dray.model import PortProtocol, PublishedPort, string_map
 from dray.node.runtime.docker.core.answers import EngineJson
@@ -80,6 +82,7 @@ def parse_container(details: EngineJson) -> ComposeContainer:
         state.get("Status") == "exited" and not state.get("ExitCode"),
         (policy.get("Name") or "no") + retries,
         ports=tuple(dict.fromkeys(_parse_ports(details))),
+        bound_ports=tuple(merge_ports(sorted(_parse_bound_ports(details), key=_order_port))),
     )
 
 
@@ -101,6 +104,20 @@ def _parse_ports(details: EngineJson) -> Iterator[PublishedPort]:
                 protocol=PortProtocol[(name or "tcp").upper()],
                 host_ip=binding.get("HostIp") or "",
             )
+
+
+def _parse_bound_ports(details: EngineJson) -> Iterator[PublishedPort]:
+    """Yield the ports that name no address, with each one that the engine has chosen."""
+    actual = (details.get("NetworkSettings") or {}).get("Ports") or {}
+    for port in dict.fromkeys(_parse_ports(details)):
+        bindings = actual.get(f"{port.target}/{port.protocol.name.lower()}") or ()
+        for binding in () if port.host_ip else bindings:
+            if binding["HostPort"] == str(port.published) and binding.get("HostIp"):
+                yield replace(port, host_ip=binding["HostIp"])
+
+
+def _order_port(port: PublishedPort) -> tuple[str, str, int]:
+    return port.host_ip, port.protocol.name, port.target
 
 
 def parse_container_setup(

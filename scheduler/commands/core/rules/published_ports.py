@@ -9,6 +9,7 @@ import dataclasses
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from dray.cluster.default_addresses import keep_imported_addresses
 from dray.cluster.ingress import PROXY_PORTS, is_public, with_ports_of_proxy
 from dray.cluster.node_messages import IngressTarget
 from dray.cluster.port_ranges import expand_ports, expand_short_ranges, normalize_ports
@@ -52,7 +53,7 @@ def assign_published_ports(
 ) -> list[ServiceSpec]:
     """Return the services with a port assigned wherever the file leaves the published port open.
 
-    A service keeps the ports that were assigned to it before.
+    A service keeps the ports that were assigned to it before, and their imported addresses.
 
     Args:
         services: All of the project's requested services.
@@ -95,12 +96,24 @@ def assign_published_ports(
         _assign_dynamic_ports(snapshot, ServiceKey(project, service.name), service, taken)
         for service in requested
     ]
+    assigned = [_with_imported_addresses(snapshot, project, service) for service in assigned]
     _check_node_port_limits(snapshot, project, assigned)
     return assigned
 
 
 def _with_ports(service: ServiceSpec, ports: tuple[PublishedPort, ...]) -> ServiceSpec:
     return service if ports == service.ports else dataclasses.replace(service, ports=ports)
+
+
+def _with_imported_addresses(snapshot: Snapshot, project: str, service: ServiceSpec) -> ServiceSpec:
+    takeover = snapshot.takeovers.get(project)
+    containers = takeover.containers if takeover else ()
+    bound = [port for old in containers if old.service == service.name for port in old.bound_ports]
+    if not bound:
+        return service
+    has_ipv6 = bool(snapshot.cluster.range6_cidr)
+    ports = keep_imported_addresses(service.ports, bound, has_ipv6=has_ipv6)
+    return _with_ports(service, normalize_ports(ports))
 
 
 def _list_contested_numbers(

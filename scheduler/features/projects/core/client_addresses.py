@@ -1,10 +1,11 @@
-"""Warns when containers may not see the addresses of the clients of their published ports."""
+"""Warns when published ports hide the addresses of their clients, or do not serve all of them."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final
 
+from dray.cluster.default_addresses import choose_default_address
 from dray.model import ProjectSpec, PublishMode
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import NodeObservation
@@ -33,6 +34,39 @@ def list_client_address_warnings(
         f"the kernel of {join_truncated(lacking, _NAMES_SHOWN_MAX)} lacks conntrack zones, so "
         "containers may see a private address instead of a client's: boot one with "
         "CONFIG_NF_CONNTRACK_ZONES, or publish with `mode: host`"
+    ]
+
+
+def list_default_address_warnings(
+    project: ProjectSpec, deployed: ProjectSpec | None, nodes: Mapping[NodeId, NodeObservation]
+) -> list[str]:
+    """Return a warning for each default address of nodes that restricts a newly published port."""
+    known = {
+        (service.name, published, port.target)
+        for service in (deployed.services if deployed else ())
+        for port in service.ports
+        if not port.host_ip
+        for published in (port.published, 0)  # 0: the cluster has chosen it
+    }
+    new = {
+        f"{service.name}:{port.published or port.target}": port
+        for service in project.services
+        for port in service.ports
+        if not port.host_ip and (service.name, port.published, port.target) not in known
+    }
+    if not new:
+        return []
+    names: dict[str, list[str]] = {}
+    for node in nodes.values():
+        address = choose_default_address(project.name, node.default_port_address)
+        if address and node.info:
+            names.setdefault(address, []).append(node.info.name)
+    first = next(iter(new.values()))
+    return [
+        f"Docker's settings on {join_truncated(sorted(names[address]), _NAMES_SHOWN_MAX)} publish "
+        f"{join_truncated([*new], _NAMES_SHOWN_MAX)} only on {address}; write a public port like "
+        f'"0.0.0.0:{first.published or ""}:{first.target}"'
+        for address in sorted(names)[:_NAMES_SHOWN_MAX]
     ]
 
 

@@ -177,6 +177,7 @@ def _identify_port(port: PublishedPort) -> tuple[str, int, int, object]:
 
 def format_port(port: PublishedPort) -> str:
     """Return the published side of a port, such as "127.0.0.1:8080/tcp"."""
-    address = f"{port.listens_on}:" if port.listens_on else ""
+    host = f"[{port.host_ip}]" if ":" in port.host_ip else port.host_ip
+    address = f"{host}:" if host else ""
     last = f"-{port.last_published}" if port.last_published > port.published else ""
     return f"{address}{port.published or 'any'}{last}/{port.protocol.name.lower()}"

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.anonymous_volumes import AnonymousVolumeKey
+from dray.cluster.default_addresses import bind_ports, keep_imported_addresses
 from dray.cluster.docker_sockets import reaches_docker
 from dray.images import imported_reference, is_reference, names_registry, sent_reference
 from dray.model import (
@@ -72,14 +73,26 @@ def plan_takeover(
     built_services: Collection[str],
     directories: Sequence[DirectoryClaim],
     now_unix_s: float,
+    *,
+    default_address: str = "",
+    has_ipv6: bool = False,
 ) -> TakeoverPlan:
     """Return the plan for a valid project.
 
     Args:
         containers: Compose's, with their setups.
         directories: The host paths that its local directories stand for.
+        default_address: That of the node's ports which name none; empty: all.
+        has_ipv6: The cluster's IPv6 is on.
     """
-    return _Planner(project, built_services, directories, now_unix_s).plan(containers)
+    planner = _Planner(project, built_services, directories, now_unix_s, default_address, has_ipv6)
+    return planner.plan([_without_default_bindings(c, default_address) for c in containers])
+
+
+def _without_default_bindings(container: ComposeContainer, default: str) -> ComposeContainer:
+    """Leave out `bound_ports` if the node chooses the same addresses anyway."""
+    is_same = all(port.listens_on == default for port in container.bound_ports)
+    return replace(container, bound_ports=()) if is_same else container
 
 
 class _Planner:
@@ -91,7 +104,10 @@ class _Planner:
         built_services: Collection[str],
         directories: Sequence[DirectoryClaim],
         now_unix_s: float,
+        default_address: str,
+        has_ipv6: bool,
     ) -> None:
+        self._default_address, self._has_ipv6 = default_address, has_ipv6
         self._plan = TakeoverPlan(project)
         self._built_services = frozenset(built_services)
         self._mounts = ProjectMounts(project, directories)
@@ -142,6 +158,8 @@ class _Planner:
             spec = self._with_same_image(spec, heirs)
             if len(running) == 1:
                 spec = replace(spec, ports=_with_same_numbers(spec.ports, running[0].ports))
+            spec = self._with_same_addresses(spec, running)
+        ports = bind_ports(spec.ports, self._default_address) if spec and running else ()
         self._plan.services.append(
             ServiceTakeover(
                 service.name,
@@ -149,10 +167,21 @@ class _Planner:
                 tuple(container.name for container in group),
                 spec.pinned_image.reference if spec else "",
                 tuple(dict.fromkeys(data)),
-                tuple(map(format_port, spec.ports if spec and running else ())),
+                tuple(dict.fromkeys(map(format_port, ports))),
             )
         )
         return spec
+
+    def _with_same_addresses(
+        self, service: ServiceSpec, running: Sequence[ComposeContainer]
+    ) -> ServiceSpec:
+        """Return a service whose ports stay as open, and as closed, as they are."""
+        bound = [port for container in running for port in container.bound_ports]
+        # A port without a number would get a different one for each address.
+        is_numbered = all(port.published and not port.published_end for port in service.ports)
+        has_ipv6 = self._has_ipv6 and is_numbered
+        ports = keep_imported_addresses(service.ports, bound, has_ipv6=has_ipv6)
+        return replace(service, ports=tuple(ports))
 
     def _choose_replicas(
         self, service: ServiceSpec, group: Sequence[ComposeContainer], count: int

@@ -34,8 +34,10 @@ def list_addresses(state: ClusterState, project: ProjectSpec) -> Iterator[str]:
     any_host = min(hosts.values(), default="")
     for spec in project.services:
         tasks = state.tasks_of(ServiceKey(project.name, spec.name)) if spec.ports else []
-        own_host = next((hosts[task.node_name] for task in tasks if task.node_name in hosts), "")
-        addresses = list(describe_service(spec, own_host, any_host, floating_host))
+        own = next((task for task in tasks if task.node_name in hosts), None)
+        own_host, ports = (hosts[own.node_name], own.ports) if own else ("", spec.ports)
+        found = describe_service(replace(spec, ports=ports), own_host, any_host, floating_host)
+        addresses = list(dict.fromkeys(found))
         for address in addresses[: len(spec.dray.ingress) + _PORTS_SHOWN_MAX]:
             yield f"{spec.name}: {address.text}"
 

@@ -83,6 +83,7 @@ class NodeObservation:
         ingress_error: Why its proxy rejects newer routes; empty: it rejects none.
         service_ports: The ports in its table; None: it does not report them.
         busy_ports: Ports that a service wants, and another program keeps holding.
+        default_port_address: The address of its ports that name none; empty: all.
         entry: Its state as an entry node; None: it has not reported it.
         floating: Its floating addresses; None: it has not reported them.
         layers: Its tasks whose containers hold a database, or cannot be inspected.
@@ -128,6 +129,7 @@ class NodeObservation:
     adopted_volumes: Mapping[str, bool] = field(default_factory=dict)
     database_volumes: frozenset[str] = frozenset()
     has_reported_layers: bool = False
+    default_port_address: str = ""
     latest_anonymous_volumes: Mapping[SlotKey, Mapping[str, NodeVolume]] = field(
         default_factory=dict
     )
