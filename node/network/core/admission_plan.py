@@ -158,11 +158,12 @@ def plan_filters(
     for network, name in _without_docker_bridges(routes):
         mirror = f" action mirred ingress mirror dev {name}" * (2 if policy.passes_input else 1)
         commands.append(f"{tunnel} prio 2 u32 match ip src {network}{mirror}")
-    if policy.passes_input:
+    if policy.needs_retry_link:
         commands.append(f"qdisc add dev {RETRY_LINK} clsact")
+        sources = ((f"src {network}", name) for network, name in routes if policy.passes_input)
         commands += (
-            f"filter add dev {RETRY_LINK} egress protocol ip prio 1 u32 match ip src {network} "
+            f"filter add dev {RETRY_LINK} egress protocol ip prio 1 u32 match ip {match} "
             f"action mirred ingress redirect dev {name}"
-            for network, name in routes
+            for match, name in ((f"dst {range_cidr}", TUNNEL_NAME), *sources)
         )
     return commands

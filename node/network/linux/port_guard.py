@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
 from dray.errors import DrayError
@@ -21,12 +22,13 @@ from dray.node.network.core.admission_plan import (
     plan_filters,
 )
 from dray.node.network.core.observed import ObservedNetwork, parse_routes
-from dray.node.network.core.table.admission import RETRY_LINK, PortPolicy
+from dray.node.network.core.table.admission import RETRY_LINK, RETRY_MAC_ADDRESS, PortPolicy
 from dray.node.network.core.table.ruleset import TUNNEL_NAME
 
 # A veth pair, because not every kernel has dummy interfaces.
 _RETRY_LINK_COMMANDS: Final = (
-    f"link add {RETRY_LINK} mtu 65535 type veth peer name {RETRY_LINK}-end\n"
+    f"link add {RETRY_LINK} address {RETRY_MAC_ADDRESS} mtu 65535 "
+    f"type veth peer name {RETRY_LINK}-end\n"
     f"link set {RETRY_LINK}-end up\n"
     f"link set {RETRY_LINK} arp off up\n"
 )
@@ -65,11 +67,12 @@ class PortGuard:
         all_tables = parse_routes(run_tool("ip", "-j", "-4", "route", "show", "table", "all"))
         routes = list_client_routes(observed.links, observed.routes, all_tables, config.address)
         policy = add_uplinks(policy, routes, observed.links)
+        policy = replace(policy, has_queued_copies=any(map(_has_rps, dict(policy.uplinks))))
         # A filter stops working when its interface is made again.
         names = [name for _, name in routes] if policy.passes_input else dict(policy.uplinks)
         indexes = [observed.links[name].index for name in names]
         wanted = (plan_filters(policy, routes, config.range_cidr), indexes)
-        if policy.passes_input and RETRY_LINK not in observed.links:
+        if policy.needs_retry_link and RETRY_LINK not in observed.links:
             # It stays until the node leaves, since a table that names it cannot be written without.
             run_tool("ip", "-batch", "-", text=_RETRY_LINK_COMMANDS)
         try:
@@ -93,7 +96,7 @@ class PortGuard:
     def _has_filters(self, wanted: object, policy: PortPolicy) -> bool:
         if wanted != self._written:
             return False
-        devices = 2 if policy.passes_input else 1
+        devices = 2 if policy.needs_retry_link else 1
         listing = run_tool("tc", "qdisc", "show")
         found = (f"qdisc clsact ffff: dev {name} " in listing for name in (TUNNEL_NAME, RETRY_LINK))
         return sum(found) == devices
@@ -106,6 +109,16 @@ class PortGuard:
             self._engine_policy = parse_engine_policy(flags, read_engine_settings(flags))
             self._engine_pid = pid
         return self._engine_policy
+
+
+def _has_rps(name: str) -> bool:
+    """Return whether an interface queues the packets that it receives for other CPUs."""
+    queues = Path("/sys/class/net", name, "queues")
+    files = (*queues.glob("rx-*/rps_cpus"), *queues.glob("rx-*/rps_flow_cnt"))
+    try:
+        return any(file.read_text().strip("0,\n") for file in files)
+    except OSError:  # the interface is gone
+        return False
 
 
 def _remove_filters() -> None:

@@ -222,6 +222,26 @@ def test_datagrams_are_judged_and_arrive_once(cluster, size):
     assert not select.select((closed, opened), (), (), 0)[0]
 
 
+@pytest.mark.parametrize("settings", [{}, {"iptables": False}])
+def test_no_first_packet_is_lost_on_an_interface_with_rps(cluster, monkeypatch, settings):
+    """The kernel then judges the copy after the original."""
+    enable = "mount -t sysfs sysfs /sys && echo 1 >/sys/class/net/eth0/queues/rx-0/rps_cpus"
+    cluster.home.call(run_tool, "unshare", "--mount", "sh", "-c", enable)
+    monkeypatch.setattr(port_guard, "_has_rps", lambda _: True)  # its /sys is not the node's
+    cluster.settings = settings
+    cluster.iptables(f"-A DOCKER-USER {DROP_DB}")
+    assert cluster.list_open(cluster.entry) == ALL - {DB}
+    server = cluster.container.bind(ADMIN_TARGET, socket.SOCK_DGRAM)
+    client = cluster.router.bind(kind=socket.SOCK_DGRAM)
+    for letter in (b"a", b"b"):
+        client.sendto(letter, (cluster.entry.address, ADMIN))
+        data, sender = server.recvfrom(1)
+        assert (data, sender[0]) == (letter, ROUTER)
+        server.sendto(letter, sender)
+        assert client.recv(1) == letter
+    assert not select.select((server,), (), (), SILENCE_S)[0]
+
+
 def test_the_engines_default_address_holds_for_ports_without_one(cluster):
     """A port that names an address keeps it."""
     cluster.settings = {"ip": "127.0.0.1"}

@@ -13,6 +13,9 @@ So whatever goes wrong closes the port, and open connections never leave their u
 several published ports lead to one port of a container, the entry node puts a *hint* in the first
 packet's IP id. A client gains nothing by forging it: an open one of them leads to the same socket.
 
+**With RPS** on that interface, the kernel queues the copy, so the original comes first and is
+dropped. That is noted, and a copy that gets through replaces it, by way of `RETRY_LINK`.
+
 **With Docker's `iptables: false`**, published ports are sockets of the host, which `INPUT` guards.
 So a first packet is sent there. If it gets through, that is noted, and the packet arrives once more
 by way of `RETRY_LINK`. A copy needs no retry, because `tc` makes two.
@@ -38,17 +41,19 @@ COPY_MAPS: Final = (
 )
 HINT_CHAIN: Final = "entry_hint"
 RETRY_LINK: Final = "dray-retry"
+RETRY_MAC_ADDRESS: Final = "06:64:72:61:79:00"
 _RETRY_NEXT_HOP: Final = "169.254.0.1"  # any that is not the node's; the link needs no ARP
 _FIRST_COPY_ZONE: Final = 0xF000
 _COPY_ZONES: Final = 0x1000
 _COPY_MARK: Final = 0x64726179  # only until conntrack has seen the copy
 _IS_COPY: Final = f"ct reply zone >= {_FIRST_COPY_ZONE}"
 _IS_FIRST_TRANSLATED: Final = "ct status & (dnat | confirmed) == dnat"
-_VERDICTS: Final = (
-    "type ipv4_addr . inet_service . inet_proto . ipv4_addr . inet_service; "
-    "size 262144; flags dynamic, timeout; timeout 4s;"
-)
+_PACKET_KEY_TYPE: Final = "ipv4_addr . inet_service . inet_proto . ipv4_addr . inet_service"
+_VERDICTS: Final = f"type {_PACKET_KEY_TYPE}; size 262144; flags dynamic, timeout; timeout 4s;"
+_RETRY: Final = f'dup to {_RETRY_NEXT_HOP} device "{RETRY_LINK}"'
 _PACKET_KEY: Final = "ip saddr . th sport . meta l4proto . ip daddr . th dport"
+# nftables 1.0.6 crashes if a rule adds a longer key to a map.
+_ENDS_KEY: Final = "ip saddr . th sport . ip daddr . th dport"
 _HINT_KEY_TYPE: Final = "ip daddr . meta l4proto . tcp dport . ip id"
 _PROTOCOLS: Final = ("tcp", "udp")
 
@@ -63,6 +68,7 @@ class PortPolicy:
         has_rules: The firewall has rules that may drop connections to published ports.
         uplinks: If `is_restricted`, the interfaces on which clients arrive, with their addresses.
         neighbours: For the uplinks with a subnet, an address of it that is not the node's.
+        has_queued_copies: An uplink has RPS (receive packet steering).
     """
 
     default_address: str = ""
@@ -70,6 +76,12 @@ class PortPolicy:
     has_rules: bool = False
     uplinks: tuple[tuple[str, str], ...] = ()
     neighbours: tuple[tuple[str, str], ...] = ()
+    has_queued_copies: bool = False
+
+    @property
+    def needs_retry_link(self) -> bool:
+        """Whether packets are sent through `RETRY_LINK`."""
+        return self.passes_input or self.has_queued_copies
 
     @property
     def is_restricted(self) -> bool:
@@ -107,8 +119,13 @@ def render_admission(
     """Return the sets and chains; `tunnel` and `bridge` are the names of the interfaces."""
     from_outside = f'iifname != "{tunnel}" iifname != "{bridge}" iifname != "lo"'
     to_input = f"{from_outside} ip daddr {range_cidr} {_IS_FIRST_TRANSLATED} goto entry_to_input"
+    note_dropped = (
+        f"update @dropped_from {{ {_ENDS_KEY} : ether saddr }} add @dropped {{ {_PACKET_KEY} }}"
+    )
+    replace_dropped = f"{_IS_COPY} {_PACKET_KEY} @dropped {_RETRY}"
     return [
         f"set admitted {{ {_VERDICTS} }}",
+        *(_render_replacement(tunnel) if policy.has_queued_copies else ()),
         *_render_copy_rewriting(policy, f"ip daddr {subnet} {from_outside}"),
         *_render_copy_translation(policy),
         *_render_copy_routing(policy),
@@ -118,16 +135,36 @@ def render_admission(
         f"{_IS_COPY} meta mark set 0",
         # This node's own programs and containers would not pass the firewall either.
         f'iifname "{tunnel}" ct original zone != 0 {_PACKET_KEY} != @admitted '
-        "fib saddr type != local drop",
+        "fib saddr type != local goto entry_refuse",
         *([to_input] if policy.passes_input else []),
+        "}",
+        "chain entry_refuse {",
+        *([note_dropped] if policy.has_queued_copies else []),
+        "drop",
         "}",
         "chain entry_copy_passed {",
         "type filter hook postrouting priority 90; policy accept;",
         "ct state != new accept",
         f"{_IS_COPY} add @admitted {{ {_PACKET_KEY} }}",
+        *([replace_dropped] if policy.has_queued_copies else []),
         f"{_IS_COPY} drop",
         "}",
         *(_render_input_detour(range_cidr) if policy.passes_input else ()),
+    ]
+
+
+def _render_replacement(tunnel: str) -> list[str]:
+    """Return what gives a copy the hardware address of the dropped original: its entry node's."""
+    options = "size 65536; flags dynamic, timeout; timeout 1s;"
+    return [
+        f"set dropped {{ type {_PACKET_KEY_TYPE}; {options} }}",
+        "map dropped_from { type ipv4_addr . inet_service . ipv4_addr . inet_service : ether_addr; "
+        f"{options} }}",
+        "chain entry_replacement {",
+        "type filter hook prerouting priority -350; policy accept;",
+        f'iifname "{tunnel}" ether saddr {RETRY_MAC_ADDRESS} '
+        f"ether saddr set {_ENDS_KEY} map @dropped_from",
+        "}",
     ]
 
 
@@ -252,8 +289,7 @@ def _render_input_detour(range_cidr: str) -> list[str]:
         f"{_IS_FIRST_TRANSLATED} ct reply ip saddr {range_cidr} goto entry_retry",
         "}",
         "chain entry_retry {",
-        f"add @passed_input {{ {_PACKET_KEY} }} ct reply zone 0 "
-        f'dup to {_RETRY_NEXT_HOP} device "{RETRY_LINK}"',
+        f"add @passed_input {{ {_PACKET_KEY} }} ct reply zone 0 {_RETRY}",
         "drop",
         "}",
     ]
