@@ -16,6 +16,7 @@ from dray.model import (
 )
 from dray.scheduler.features.projects.core.client_addresses import (
     list_client_address_warnings,
+    list_default_address_warnings,
     list_ipv6_client_notes,
 )
 from dray.scheduler.planning.reconcile import NodeObservation
@@ -42,6 +43,21 @@ def test_only_a_port_forwarded_without_a_return_path_gets_a_warning(port, lacks_
     nodes = observe(lacks_return_path=lacks_return_path)
     project = ProjectSpec("shop", services=(replace(a_service(), ports=(port,)),))
     assert ["n2" in text for text in list_client_address_warnings(project, nodes)] == [True] * count
+
+
+def test_a_port_that_a_default_address_newly_restricts_gets_a_warning():
+    """Also if it has lost its own address."""
+    nodes = {id_: replace(n, default_port_address="127.0.0.1") for id_, n in observe().items()}
+    plain, named = (
+        ProjectSpec("shop", (a_service(ports=(PublishedPort(80, 8080, host_ip=address),)),))
+        for address in ("", "192.0.2.1")
+    )
+    for deployed in (None, named):
+        (warning,) = list_default_address_warnings(plain, deployed, nodes)
+        assert "on n1, n2 publish web:8080 only on 127.0.0.1" in warning
+    assert not list_default_address_warnings(plain, plain, nodes)
+    assert not list_default_address_warnings(named, None, nodes)
+    assert not list_default_address_warnings(plain, None, observe())
 
 
 def test_a_kernel_without_a_return_path_gets_a_warning():

@@ -7,10 +7,14 @@ from dataclasses import replace
 import pytest
 
 from dray.model import Mount, MountKind, PublishedPort
+from dray.node.runtime.docker.core.compose import parse_container
+from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
 from dray.scheduler.features.takeovers.core.plan import plan_takeover
-from dray.views import ComposeContainer, ComposeProcess, ComposeSetup
+from dray.views import ComposeContainer, ComposeProcess, ComposeSetup, Takeover, TakeoverPhase
+from tests.support.builders import a_snapshot
 from tests.unit.dray.compose.loading import load_project
 
+ANY = "0.0.0.0"  # noqa: S104 - a setting, not bound
 IMAGE_ID, DIGEST = f"sha256:{'a' * 64}", f"sha256:{'d' * 64}"
 ANONYMOUS = Mount(MountKind.VOLUME, "b" * 64, "/data")
 
@@ -205,3 +209,40 @@ def test_a_running_job_is_an_obstacle():
     """It would be interrupted, and not run again."""
     [obstacle] = plan_web("deploy: {mode: replicated-job}", a_container()).obstacles
     assert "is a job" in obstacle
+
+
+@pytest.mark.parametrize(
+    ("bound", "default", "stored", "shown"),
+    [
+        ([ANY, "::"], "", [""], ["8080/tcp"]),
+        ([ANY, "::"], "127.0.0.1", [ANY, "::"], ["0.0.0.0:8080/tcp", "[::]:8080/tcp"]),
+        (["127.0.0.1"], "127.0.0.1", [""], ["127.0.0.1:8080/tcp"]),
+        (["127.0.0.1"], "", ["127.0.0.1"], ["127.0.0.1:8080/tcp"]),
+    ],
+)
+def test_a_port_keeps_its_addresses_whatever_the_nodes_default(bound, default, stored, shown):
+    """The plan shows them, and a deployment of the same file changes nothing."""
+    parsed = parse_container(
+        {
+            "Id": "1",
+            "Name": "/shop-web-1",
+            "Image": IMAGE_ID,
+            "State": {},
+            "Config": {},
+            "HostConfig": {"PortBindings": {"80/tcp": [{"HostIp": "", "HostPort": "8080"}]}},
+            "NetworkSettings": {
+                "Ports": {"80/tcp": [{"HostIp": host, "HostPort": "8080"} for host in bound]}
+            },
+        }
+    )
+    container = replace(a_container(ports=parsed.ports), bound_ports=parsed.bound_ports)
+    project = load_project("services: {web: {image: app, ports: ['8080:80']}}")
+    plan = plan_takeover(project, [container], (), (), 5.0, default_address=default, has_ipv6=True)
+    ports = plan.project.services[0].ports
+    assert [port.host_ip for port in ports] == stored
+    assert (list(plan.services[0].ports), plan.differences) == (shown, [])
+    takeover = Takeover("shop", "", "", TakeoverPhase.STOPPING, tuple(plan.containers))
+    empty = a_snapshot([])
+    cluster = replace(empty.cluster, range6_cidr="fd00::/48")
+    snapshot = replace(empty, cluster=cluster, takeovers={"shop": takeover})
+    assert assign_published_ports(snapshot, "shop", project.services)[0].ports == ports
