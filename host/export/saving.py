@@ -23,7 +23,7 @@ from dray.host.export.secret_files import (
 )
 from dray.host.layout import HostLayout
 from dray.host.settings_files import read_scheduler_settings
-from dray.model import ContentKind, ContentRef, FileMount
+from dray.model import ContentKind, ContentRef, FileMount, ServiceKey
 from dray.names import ClusterId, format_default_hostname
 from dray.node.agent.tasks.contents import is_written_secret, shift_owner
 from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER, LABEL_VOLUME_PROJECT
@@ -94,11 +94,15 @@ async def read_containers(runtime: Runtime, cluster_id: ClusterId, run_dir: Path
         found.projects.add(dict(volume.labels).get(LABEL_VOLUME_PROJECT, ""))
     containers = await runtime.list_containers(cluster_id)
     lender_ids = {joined for container in containers for joined in container.joined_ids}
+    first_slots: dict[ServiceKey, int] = {}  # Compose can give a name to only one replica
+    for slot in (container.identity.slot for container in containers if container.identity):
+        first_slots[slot.service_key] = min(slot.slot, first_slots.get(slot.service_key, slot.slot))
     for container in sorted(containers, key=lambda one: one.started_unix_s):  # the last one wins
         setup = await runtime.read_setup(container.container_id)
         if container.identity is None or setup is None or container.damage:
             continue
-        project, service = container.identity.slot.project, container.identity.slot.service
+        slot = container.identity.slot
+        project, service = slot.project, slot.service
         found.projects.add(project)
         for target, source in container.mount_sources:
             is_secret = await asyncio.to_thread(is_written_secret, Path(source), run_dir)
@@ -107,7 +111,8 @@ async def read_containers(runtime: Runtime, cluster_id: ClusterId, run_dir: Path
         writes = any(mount.source and not mount.read_only for mount in setup.spec.mounts)
         hostname = setup.spec.hostname
         is_special = hostname != format_default_hostname(service, 1)
-        if hostname and is_special and (writes or container.container_id in lender_ids):
+        may_name_data = writes or container.container_id in lender_ids
+        if hostname and is_special and may_name_data and slot.slot == first_slots[slot.service_key]:
             found.hostnames.setdefault(project, {})[service] = hostname
     return found
 
