@@ -117,9 +117,7 @@ class NodeState:
                 is_leaving=self.is_leaving,
                 has_reported_all_attempts=self.has_all_attempts,
                 volumes=frozenset(self.volumes),
-                volume_keys={
-                    name: (volume.project, volume.key) for name, volume in self.volumes.items()
-                },
+                volume_keys={n: (v.project, v.key) for n, v in self.volumes.items()},
                 has_reported_all_volumes=self.has_all_volumes,
                 unreadable_volumes=frozenset(n for n, v in self.volumes.items() if v.is_unreadable),
                 adopted_volumes=adopted,
