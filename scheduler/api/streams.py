@@ -31,6 +31,7 @@ from dray.utils.timeouts import cancel_and_wait
 FIRST_MESSAGE_TIMEOUT_S: Final = 10.0  # for the first message of a stream of requests
 _UPLOAD_SETTLE_S: Final = 0.1
 _UPLOAD_STOP_TIMEOUT_S: Final = 2.0
+_HEADERS_TIMEOUT_S: Final = 2.0
 _PROGRESS_BACKLOG_MAX: Final = 16  # beyond it a slow client misses progress, but no result
 
 
@@ -212,8 +213,21 @@ async def _drain_requests(requests: AsyncIterator[Any], context: Any) -> None:
 
 async def _send_response_headers(context: Any) -> None:
     """Send the response headers, once. They tell an uploading client to stop sending."""
-    with contextlib.suppress(grpc.aio.UsageError):  # they were already sent
-        await context.send_initial_metadata(())
+
+    async def send() -> None:
+        with contextlib.suppress(grpc.aio.UsageError):  # they were already sent
+            await context.send_initial_metadata(())
+
+    sending = asyncio.create_task(send())
+    try:
+        await asyncio.wait([sending])
+    except asyncio.CancelledError:
+        # After an interrupted send, gRPC repeats the headers with the status and loses both.
+        await asyncio.wait([sending], timeout=_HEADERS_TIMEOUT_S)
+        sending.cancel()
+        await asyncio.gather(sending, return_exceptions=True)
+        raise
+    sending.result()
 
 
 async def _stop_upload(context: Any) -> None:

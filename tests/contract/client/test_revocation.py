@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import io
 from argparse import Namespace
-from contextlib import aclosing, asynccontextmanager, nullcontext
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 
+import grpc
 import pytest
 from structlog.testing import capture_logs
 
@@ -21,6 +22,7 @@ from dray.cli.workflows.nodes.deregistration import RegisteredNode
 from dray.clock import SystemClock
 from dray.errors import PermissionDenied
 from dray.scheduler.access.certificates import encrypt_ca
+from dray.scheduler.api.streams import _send_response_headers
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
@@ -143,6 +145,28 @@ async def test_all_streams_of_a_removed_user_end(scheduler):
         assert [type(error) for error in errors] == [PermissionDenied] * 8
         assert all("eve was removed" in error.message for error in errors)
         await until(lambda: relays.open_count == 0, DEADLINE_S)
+
+
+async def test_a_refusal_arrives_if_it_interrupts_the_response_headers():
+    """Otherwise the client would wait forever for a stream that has ended."""
+
+    async def refuse(_requests, context):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                await _send_response_headers(context)
+        await context.abort(grpc.StatusCode.PERMISSION_DENIED, "eve was removed")
+
+    server = grpc.aio.server()
+    methods = {"Exec": grpc.stream_stream_rpc_method_handler(refuse)}
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("Test", methods)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+            code = await asyncio.wait_for(channel.stream_stream("/Test/Exec")().code(), DEADLINE_S)
+    finally:
+        await server.stop(None)
+    assert code is grpc.StatusCode.PERMISSION_DENIED
 
 
 @by_scheduler
