@@ -28,6 +28,7 @@ from dray.names import ClusterId, format_default_hostname
 from dray.node.agent.tasks.contents import is_written_secret, shift_owner
 from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER, LABEL_VOLUME_PROJECT
 from dray.node.runtime.docker.adapter import DockerRuntime
+from dray.node.runtime.docker.core.create_request import RESOLV_CONF
 from dray.node.runtime.interface import Runtime
 from dray.node.volumes.directories import fetch_userns_offset
 from dray.tls import Tls, TlsFiles, read_authority
@@ -108,7 +109,8 @@ async def read_containers(runtime: Runtime, cluster_id: ClusterId, run_dir: Path
             is_secret = await asyncio.to_thread(is_written_secret, Path(source), run_dir)
             if is_secret and (file := await asyncio.to_thread(read_secret_file, Path(source))):
                 found.secrets[name_secret_file(project, target, service)] = file
-        writes = any(mount.source and not mount.read_only for mount in setup.spec.mounts)
+        mounts = (mount for mount in setup.spec.mounts if mount.target != RESOLV_CONF)
+        writes = any(mount.source and not mount.read_only for mount in mounts)
         hostname = setup.spec.hostname
         is_special = hostname != format_default_hostname(service, 1)
         may_name_data = writes or container.container_id in lender_ids
