@@ -100,9 +100,10 @@ def has_same_content(reference: str, other: str) -> bool:
     return is_same and is_sent(reference) and is_sent(other)
 
 
-def is_named_after(reference: str, image_id: str) -> bool:
-    """Return whether a name from `dray up` or an import was derived from this image id."""
-    return is_sent(reference) and image_id.startswith(f"sha256:{reference[-12:]}")
+def is_named_after(reference: str, image_id: str, content_digest: str) -> bool:
+    """Return whether a name from `dray up` or an import was derived from this id or content."""
+    prefix = f"sha256:{reference[-12:]}"
+    return is_sent(reference) and (image_id.startswith(prefix) or content_digest.startswith(prefix))
 
 
 def is_meant(reference: str, image_id: str, found_id: str) -> bool:

@@ -12,7 +12,7 @@ from dray.errors import NotFound, Unavailable
 from dray.image_archive import omit_held_layers
 from dray.images import reference_for_copied_image
 from dray.node.runtime.interface import Runtime
-from dray.node.runtime.project_images import find_by_name_or_content
+from dray.node.runtime.project_images import ImageFinder
 from dray.views import ImageLookup
 
 LOOKUP_TIMEOUT_S: Final = 10.0  # before a copy; after it the leader asks the next node
@@ -27,7 +27,7 @@ async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[
     """
     try:
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-            image = await find_by_name_or_content(runtime, lookup)
+            image = await ImageFinder(runtime).find(lookup)
             if not image.image_id and not lookup.image_id:
                 copy = replace(lookup, reference=reference_for_copied_image(lookup.reference))
                 image = await runtime.inspect_image(copy)

@@ -470,11 +470,13 @@ class LocalLayers:
         image_id: The engine's id of the image.
         layers: The digests of their uncompressed content, the lowest first.
         reference: The name under which it was asked for, else one from `dray up`; empty: neither.
+        content_digest: As in `ImageInfo`; empty: unknown.
     """
 
     image_id: str
     layers: tuple[str, ...]
     reference: str = ""
+    content_digest: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,13 +7,14 @@ record of that, so restarts need no registry. Layers are still stored once for a
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from typing import TypeAlias
 
 from dray.errors import NotFound
 from dray.images import (
-    is_imported,
+    has_same_content,
     is_meant,
     is_named_after,
     is_reference,
@@ -129,11 +130,39 @@ ImageStore: TypeAlias = Runtime | ProjectImages
 """All images of the node, or those of one project."""
 
 
-async def find_by_name_or_content(store: ImageStore, lookup: ImageLookup) -> ImageInfo:
-    """Look an image up. One that is named by its content may be here under its plain tag only."""
-    image = await store.inspect_image(lookup)
-    if image.image_id or lookup.image_id or not is_imported(lookup.reference):
-        return image
-    plain = replace(lookup, reference=strip_content_tag(lookup.reference), with_identity=True)
-    image = await store.inspect_image(plain)
-    return image if is_named_after(lookup.reference, image.content_digest) else ImageInfo()
+class ImageFinder:
+    """Looks images up for one request, and lists the store at most once for that."""
+
+    def __init__(self, store: ImageStore) -> None:
+        """Search only this store, so that a tenant finds no image outside its project."""
+        self._store = store
+        self._listing: Sequence[LocalLayers] | None = None
+        self._listing_lock = asyncio.Lock()
+
+    async def find(self, lookup: ImageLookup) -> ImageInfo:
+        """Look an image up. One that is named after its id or content may have lost that name."""
+        reference, image = lookup.reference, await self._store.inspect_image(lookup)
+        if image.image_id or lookup.image_id or not is_sent(reference):
+            return image
+        # The listing omits old images, and nameless ones on which others are built.
+        by_tag = replace(lookup, reference=strip_content_tag(reference))
+        by_id = replace(lookup, image_id=reference.rpartition("-")[2])
+        for candidate in (by_tag, by_id):
+            image = await self._store.inspect_image(replace(candidate, with_identity=True))
+            if is_named_after(reference, image.image_id, image.content_digest):
+                return image
+        async with self._listing_lock:
+            if self._listing is None:
+                self._listing = await self._store.list_image_layers(())
+        if twin := find_twin(self._listing, reference):
+            return await self._store.inspect_image(replace(lookup, image_id=twin.image_id))
+        return ImageInfo()
+
+
+def find_twin(images: Sequence[LocalLayers], reference: str) -> LocalLayers | None:
+    """Return the image that a name of dray means, whichever names it has now."""
+    for image in images:
+        is_origin = is_named_after(reference, image.image_id, image.content_digest)
+        if is_origin or has_same_content(image.reference, reference):
+            return image
+    return None

@@ -18,9 +18,7 @@ from dray.images import (
     HELD_CHAINS_MAX,
     MISSING_BUILD_TEXT,
     abbreviate_digests,
-    has_same_content,
     is_imported,
-    is_named_after,
     is_sent,
     reference_for_copied_image,
     spare_image_name,
@@ -42,7 +40,7 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
     Runtime,
 )
-from dray.node.runtime.project_images import ImageStore, ProjectImages, find_by_name_or_content
+from dray.node.runtime.project_images import ImageFinder, ImageStore, ProjectImages, find_twin
 from dray.node.system.signals import cancel_and_discard
 from dray.views import ImageLookup
 
@@ -184,10 +182,10 @@ class TaskImageProvider:
         never = replace(image, pull_policy=PullPolicy.NEVER)
         store = self._get_store(work)
         local = await store.pull(never)
-        if isinstance(local, Refused) and is_imported(image.reference):
-            plain = await find_by_name_or_content(store, ImageLookup(image.reference))
-            if plain.image_id:
-                await store.tag_image(plain.image_id, image.reference)
+        if isinstance(local, Refused) and is_sent(image.reference):
+            found = await ImageFinder(store).find(ImageLookup(image.reference))
+            if found.image_id:
+                await store.tag_image(found.image_id, image.reference)
                 local = await store.pull(never)
         for name in _list_copy_names(work, image) if isinstance(local, Refused) else ():
             copy = await store.pull(replace(never, reference=name))
@@ -277,7 +275,7 @@ class TaskImageProvider:
             if isinstance(local := await self._find_local_image(work), PullResult):
                 return local
             bases = await store.list_image_layers(tuple(self._built_references)) if is_built else ()
-            if twin := _find_twin(bases, image.reference):
+            if twin := find_twin(bases, image.reference):
                 await store.tag_image(twin.image_id, image.reference)
                 if isinstance(local := await self._find_local_image(work), PullResult):
                     return local
@@ -295,16 +293,6 @@ class TaskImageProvider:
 def _with_image_name(request: ContainerRequest, name: str) -> ContainerRequest:
     image = replace(request.spec.image, reference=name)
     return replace(request, spec=replace(request.spec, image=image))
-
-
-def _find_twin(images: Sequence[LocalLayers], reference: str) -> LocalLayers | None:
-    """Return an image under another name, such as the one that Compose has used."""
-    for image in images:
-        if has_same_content(image.reference, reference) or is_named_after(
-            reference, image.image_id
-        ):
-            return image
-    return None
 
 
 def _list_copy_names(work: AttemptSpec, image: ImageOptions) -> list[str]:

@@ -34,7 +34,7 @@ from dray.node.runtime.interface import (
     Refused,
     RegistryCredentials,
 )
-from dray.node.runtime.project_images import ImageStore, ProjectImages, find_by_name_or_content
+from dray.node.runtime.project_images import ImageFinder, ImageStore, ProjectImages
 from dray.node.session.relays import Relay, make_unsupported_error
 from dray.node.session.reports import to_pull_progress_message
 from dray.node.system.signals import cancel_and_discard
@@ -216,13 +216,13 @@ async def inspect_images(
     runtime: ImageStore, query: ImageQuery, platforms: PlatformChecker
 ) -> AsyncGenerator[ImageInfo]:
     """Yield each image's information when ready, so a slow registry delays no other."""
-    slots = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
+    slots, finder = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX), ImageFinder(runtime)
 
     async def inspect(index: int, lookup: ImageLookup) -> ImageInfo:
         async with slots:
             if query.in_registry:
                 return replace(await _resolve_in_registry(runtime, lookup), index=index)
-            info = await find_by_name_or_content(runtime, lookup)
+            info = await finder.find(lookup)
             if info.image_id and lookup.with_platform_check:
                 info = replace(info, problem=await _check_platform(runtime, lookup, platforms))
             return replace(info, index=index)

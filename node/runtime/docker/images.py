@@ -56,14 +56,18 @@ async def inspect_image(client: EngineClient, lookup: ImageLookup) -> ImageInfo:
     if lookup.with_identity:
         info = replace(
             info,
-            # An engine may describe nothing of an incomplete image; all would then look alike.
-            content_digest=compute_content_digest(image) if image.get("Architecture") else "",
+            content_digest=_identify_content(image),
             age_s=_measure_age_s(image.get("Created")),
             tag_age_s=_measure_age_s((image.get("Metadata") or {}).get("LastTagTime")),
         )
     if lookup.with_layers:
         return replace(info, layers=_get_layers(image), size_bytes=int(image.get("Size") or 0))
     return info
+
+
+def _identify_content(image: EngineJson) -> str:
+    # An engine may describe nothing of an incomplete image; all would then look alike.
+    return compute_content_digest(image) if image.get("Architecture") else ""
 
 
 def _measure_age_s(moment: str | None) -> float | None:
@@ -248,30 +252,36 @@ class LayerIndex:
 
     def __init__(self, client: EngineClient) -> None:
         self._client = client
-        self._layers_by_id: dict[str, tuple[str, ...]] = {}
+        self._images_by_id: dict[str, LocalLayers] = {}
 
     async def list_layers(
         self, references: Sequence[str], *, with_others: bool
     ) -> tuple[LocalLayers, ...]:
         """Return the layers of local images; see `Runtime.list_image_layers`."""
         images = [
-            LocalLayers(image["Id"], _get_layers(image), reference)
+            LocalLayers(image["Id"], _get_layers(image), reference, _identify_content(image))
             for reference in references
             if (image := await self._inspect(reference))
         ]
         if with_others:
             listed = await self._client.call("GET", "/images/json")
             listed.sort(key=lambda image: image.get("Created", 0), reverse=True)
-            layers_by_id = {}
-            for entry in listed[:OTHER_IMAGES_MAX]:
-                image_id, tags = entry["Id"], entry.get("RepoTags") or ()
-                cached = self._layers_by_id.get(image_id)
-                layers = layers_by_id[image_id] = cached or _get_layers(
-                    await self._inspect(image_id)
-                )
-                images.append(LocalLayers(image_id, layers, next(filter(is_sent, tags), "")))
-            self._layers_by_id = layers_by_id
+            tags = {entry["Id"]: entry.get("RepoTags") or () for entry in listed[:OTHER_IMAGES_MAX]}
+            for image_id in self._images_by_id.keys() - tags.keys():
+                del self._images_by_id[image_id]
+            for image_id, names in tags.items():
+                other = await self._describe(image_id)
+                images.append(replace(other, reference=next(filter(is_sent, names), "")))
         return tuple(images)
+
+    async def _describe(self, image_id: str) -> LocalLayers:
+        """Remember each image at once, so that a listing that has timed out shortens the next."""
+        known = self._images_by_id.get(image_id)
+        if known is None or not known.layers:
+            image = await self._inspect(image_id)
+            known = LocalLayers(image_id, _get_layers(image), "", _identify_content(image))
+            self._images_by_id[image_id] = known
+        return known
 
     async def _inspect(self, reference: str) -> EngineJson:
         """Return an image's description; nothing if it is missing or damaged."""

@@ -269,6 +269,34 @@ async def test_an_imported_image_stays_until_the_file_or_a_flag_asks_for_another
     assert await world.up(*flags) == ["public"]
 
 
+@pytest.mark.parametrize(
+    ("web", "flags"),
+    [
+        (LOCAL, ("--force-recreate",)),
+        (PULLED, ("--force-recreate",)),
+        (LOCAL, ("--force-recreate", "--pull", "never")),
+        ({**LOCAL, "pull_policy": "never"}, ("--force-recreate",)),
+        ({**LOCAL, "pull_policy": "always"}, ()),
+    ],
+)
+@in_world
+async def test_an_imported_image_stays_if_its_tag_names_no_other(world, web, flags):
+    """`docker image prune --all` has left only dray's name. An explicit pull still fails."""
+    imported = imported_reference(web["image"], "sha256:" + "a" * 64)
+    world.build(world.nodes[1], imported, "own")
+    await world.client.apply_project(project_of(a_service(image=imported)))
+    await world.write(web=web)
+    assert await world.up(*flags) == ["own"]
+    assert "web keeps its image" in world.err
+    may_pull = "never" not in (*flags, *web.values())
+    assert (bool(world.registry_lookups), "unauthorized" in world.err) == (may_pull, may_pull)
+    if may_pull:
+        assert "cannot check for a newer" in await world.refuse("--pull", "always")
+    for engine in world.nodes.values():
+        world.build(engine, web["image"], "new")
+    assert await world.up(*flags) == ["new"]
+
+
 # --- services that an earlier release has deployed ---
 
 

@@ -9,7 +9,7 @@ import pytest
 from dray.images import imported_reference, is_digest, reference_for_copied_image
 from dray.model import ImageOptions, PullPolicy
 from dray.node.runtime.interface import PullResult, RefusalKind, Refused
-from dray.node.runtime.project_images import ProjectImages, find_by_name_or_content
+from dray.node.runtime.project_images import ImageFinder, ProjectImages
 from dray.views import ImageInfo, ImageLookup
 from tests.contract.runtime.conftest import ENGINES
 from tests.contract.runtime.rig import Rig, created
@@ -82,9 +82,13 @@ async def test_the_content_of_an_image_outlasts_its_name_and_a_copy(rig: Rig) ->
 
         kept = ImageLookup(imported_reference(tagged, pulled.content_digest), with_identity=True)
         assert await runtime.inspect_image(kept) == ImageInfo()
-        assert (await find_by_name_or_content(runtime, kept)).image_id == pulled.image_id
+        assert (await ImageFinder(runtime).find(kept)).image_id == pulled.image_id
         other = ImageLookup(imported_reference(tagged, f"sha256:{'0' * 64}"))
-        assert await find_by_name_or_content(runtime, other) == ImageInfo()
+        assert await ImageFinder(runtime).find(other) == ImageInfo()
+        for identity in (pulled.content_digest, pulled.image_id):
+            renamed = ImageLookup(imported_reference("gone", identity))
+            assert (await ImageFinder(runtime).find(renamed)).image_id == pulled.image_id
+            assert await ImageFinder(ProjectImages(runtime, "bank")).find(renamed) == ImageInfo()
 
         async with runtime.save_image(pulled.image_id) as pieces:
             archive = [piece async for piece in pieces]

@@ -88,7 +88,7 @@ class ChoiceContext:
         targets: The platforms of each service's nodes; needed only for builds and promotions.
         tenant: The caller, if that is a tenant.
         commit: The id of the git commit that is deployed; empty: unknown.
-        recreated: Services that give up the image that an import has found.
+        recreated: Services that exchange the image of an import for the one that its tag names.
         own_node: The node on which the command runs; empty: none, or the caller is a tenant.
     """
 
@@ -414,10 +414,20 @@ class _NameChoice:
         """Return whether the name that a build or an import gave an image still applies."""
         if not is_imported(reference):
             return self._build is not None
-        is_renewed = (
-            self._context.request.pull == "always" or service.name in self._context.recreated
-        )
-        return self._prefers_nodes and not is_renewed
+        pull = self._context.request.pull
+        if pull != "always" and self._prefers_nodes and service.name not in self._context.recreated:
+            return True
+        if (pull == "always" and self._may_pull) or self._build or self._find_tags():
+            return False
+        # A prune may have removed the tag. Only another image replaces the deployed one.
+        text = f"{service.name} keeps its image, since no node has reported {self._reference}"
+        if self._may_pull and pull != "never":
+            if self._findings.resolve(self._reference):
+                return False
+            problem = self._findings.describe_registry_error(self._reference)
+            text += f", and it cannot be pulled: {problem}"
+        self._shared.note(NoticeKind.STALE_IMAGE, self._reference, text)
+        return True
 
     def _is_newer(self, age_s: float | None) -> bool:
         """Return whether something has happened since a release chose the project's image."""

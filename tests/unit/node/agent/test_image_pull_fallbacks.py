@@ -7,12 +7,13 @@ import hashlib
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition, NotFound, Unavailable
-from dray.images import imported_reference, spare_image_name
+from dray.images import imported_reference, sent_reference, spare_image_name
 from dray.model import (
     AttemptState,
     Confinement,
@@ -27,7 +28,8 @@ from dray.model import (
 from dray.node.agent.agent import AgentDependencies
 from dray.node.agent.core.container_request import build_container_request
 from dray.node.agent.tasks.contents import Content, ContentFileStore
-from dray.node.agent.tasks.images import TaskImageProvider
+from dray.node.agent.tasks.images import PlatformChecker, TaskImageProvider
+from dray.node.features.images.feature import inspect_images
 from dray.node.runtime import image_export
 from dray.node.runtime.docker.pull import retry_with_node_login
 from dray.node.runtime.image_export import export_image
@@ -39,7 +41,7 @@ from dray.node.runtime.interface import (
     Refused,
     RegistryCredentials,
 )
-from dray.views import ImageLookup
+from dray.views import ImageLookup, ImageQuery
 from tests.support.clusters.node_agent import Contents, Rig, a_task, an_entry
 from tests.support.fakes.engine import FakeEngine, image_digest
 from tests.support.fakes.runtime import FakeRuntime
@@ -176,6 +178,19 @@ async def test_an_imported_image_that_the_node_has_under_its_own_tag_needs_no_pe
     image = ImageOptions(imported_reference("db:1", image_digest("db:1")))
     work = replace(a_work(), spec_entry=an_entry(image=image))
     assert isinstance(await images.ensure_image(work, lambda _: None), PullResult)
+
+
+@pytest.mark.parametrize("name_after", [imported_reference, sent_reference])
+async def test_an_image_that_has_lost_both_names_is_found_and_exported(name_after) -> None:
+    """Otherwise a revert is refused. One query lists the engine's images once."""
+    runtime = a_runtime("db:previous")
+    kept = ImageLookup(name_after("db:1", image_digest("db:previous")))
+    query = ImageQuery((kept, ImageLookup(name_after("db:1", image_digest("db:gone")))))
+    with mock.patch.object(runtime, "list_image_layers", wraps=runtime.list_image_layers) as listed:
+        infos = inspect_images(runtime, query, PlatformChecker(runtime, frozenset))
+        ids = {info.index: info.image_id async for info in infos}
+    assert (ids, listed.call_count) == ({0: image_digest("db:previous"), 1: ""}, 1)
+    assert [piece async for piece in export_image(runtime, kept)]
 
 
 async def test_a_missing_built_image_is_reported_as_built_by_dray_up_not_as_pull_error(
