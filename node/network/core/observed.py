@@ -67,7 +67,7 @@ class Route:
     source: str = ""
     metric: int = 0
     mtu: int = 0
-    live_device: str = ""
+    live_device: str = field(default="", compare=False)  # a carrier needs no repair
 
 
 @dataclass(frozen=True, slots=True)

@@ -114,6 +114,9 @@ def test_the_rules_of_the_containers_node_hold_through_another_node(cluster):
         cluster.iptables("-F DOCKER-USER", *rules)
         found = [cluster.list_open(node) for node in (cluster.home, cluster.entry)]
         assert found == [expected, expected], rules
+    observed = replace(cluster.home.call(kernel.read_network_state), is_engine_reachable=False)
+    steps = cluster.home.call(plan_network_repairs, cluster.home.config, observed).steps
+    assert not [step.problem for step in steps if "route" in step.problem]
     assert "clsact" not in cluster.home.call(run_tool, "tc", "qdisc", "show")
 
 

@@ -52,16 +52,9 @@ LISTING = """table ip dray {
 def test_routes_are_parsed_with_device_gateway_and_source() -> None:
     """Where each leads, over which router, and the address that the machine itself uses."""
     assert parse_routes(ROUTES) == (
-        Route("default", "eth0", gateway="10.77.0.1", live_device="eth0"),
+        Route("default", "eth0", gateway="10.77.0.1"),
         Route("10.192.0.0/11", kind="unreachable", metric=9999),
-        Route(
-            "10.192.2.0/23",
-            "dray-vx",
-            gateway="10.192.2.0",
-            source="10.192.0.1",
-            mtu=1350,
-            live_device="dray-vx",
-        ),
+        Route("10.192.2.0/23", "dray-vx", gateway="10.192.2.0", source="10.192.0.1", mtu=1350),
         Route("10.224.0.0/16", "dray0", source="10.192.0.1"),
     )
 
