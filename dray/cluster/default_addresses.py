@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from dray.cluster.ingress import PROXY
 from dray.cluster.port_ranges import expand_ports, is_long_range
-from dray.model import PortProtocol, PublishedPort
+from dray.model import PortProtocol, PublishedPort, PublishMode
 
 
 def choose_default_address(project: str, node_default: str) -> str:
@@ -37,7 +37,7 @@ def keep_imported_addresses(
     twins = []
     for port in ports:
         found = () if port.host_ip else addresses.get((port.target, port.protocol), ())
-        takes_ipv6 = has_ipv6 and not is_long_range(port)
+        takes_ipv6 = has_ipv6 and port.mode is PublishMode.INGRESS and not is_long_range(port)
         usable = [address for address in found if takes_ipv6 or ":" not in address]
         first, *others = sorted(usable, key=lambda address: ":" in address) or [port.host_ip]
         yield replace(port, host_ip=first)

@@ -13,6 +13,7 @@ import math
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator
+from dataclasses import replace
 from itertools import chain, pairwise
 from typing import Final, NamedTuple, TypeAlias
 lazy from urllib.parse import urlsplit
@@ -225,7 +226,13 @@ def _check_published_ports(project: ProjectSpec) -> Iterator[ValidationProblem]:
     taken = defaultdict(PortListeners)
     firsts = {port.published for service in project.services for port in service.ports}
     for service in project.services:
-        entries = enumerate(service.ports)
+        # A port on 0.0.0.0 may have a twin on ::, which serves its IPv6 clients.
+        twins = {
+            replace(port, host_ip="::")
+            for port in service.ports
+            if port.host_ip == "0.0.0.0" and port.mode is PublishMode.INGRESS  # noqa: S104 - compared
+        }
+        entries = ((n, port) for n, port in enumerate(service.ports) if port not in twins)
         for index, port in ((n, p) for n, entry in entries for p in expand_ports([entry], firsts)):
             path = ("services", service.name, "ports", index)
             yield from _check_port_is_publishable(path, port, service)

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dray.compose.checks.acceptance import _check_published_ports
 from dray.model import Mount, MountKind, PublishedPort
 from dray.node.runtime.docker.core.compose import parse_container
 from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
@@ -240,6 +241,7 @@ def test_a_port_keeps_its_addresses_whatever_the_nodes_default(bound, default, s
     plan = plan_takeover(project, [container], (), (), 5.0, default_address=default, has_ipv6=True)
     ports = plan.project.services[0].ports
     assert [port.host_ip for port in ports] == stored
+    assert not list(_check_published_ports(plan.project))
     assert (list(plan.services[0].ports), plan.differences) == (shown, [])
     takeover = Takeover("shop", "", "", TakeoverPhase.STOPPING, tuple(plan.containers))
     empty = a_snapshot([])
