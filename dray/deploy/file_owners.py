@@ -2,7 +2,8 @@
 
 On the server these are a user's decision. On another computer they are often an accident: a laptop
 has a password as user 501 with mode 0600, CI writes it with 0644, and git stores no owner. There,
-the readers of a deployed file change only if the service is known to remain one of them.
+a deployed file keeps its readers. Nowhere does a file take them away from a service that may be one
+of them: earlier releases have mounted every file with 0444.
 """
 
 from __future__ import annotations
@@ -100,8 +101,10 @@ def apply_file_access(
             file = files[section, mount.source]
             previous = _find_previous(mount, section, before, container.user) if before else None
             has_mode = mount.mode != _DEFAULT_MODE or mount.source in with_mode
-            mode = mount.mode if has_mode else _choose_mode(mount, file, previous, container.user)
-            settled = _choose_owner(replace(mount, mode=mode), file, previous, container.user)
+            settled = _settle(mount, file, previous, container.user, has_mode)
+            if file and previous and _may_lock_out(mount, settled, previous, container.user):
+                accident = replace(file, is_chosen=False)
+                settled = _settle(mount, accident, previous, container.user, has_mode)
             if file and (text := _describe(settled, file, previous, container.user, has_mode)):
                 path = f"services.{service.name}.{section}.{mount.source}"
                 notices.append(Notice(NoticeKind.FILE_ACCESS, path, f"{path} {text}", "", False))
@@ -136,17 +139,38 @@ def _find_previous(
     return previous
 
 
-def _choose_mode(
-    mount: FileMount, file: FileAccess | None, previous: FileMount | None, user: str
-) -> int:
+def _settle(
+    mount: FileMount, file: FileAccess | None, previous: FileMount | None, user: str, has_mode: bool
+) -> FileMount:
+    mode = mount.mode if has_mode else _choose_mode(mount, file, previous)
+    return _choose_owner(replace(mount, mode=mode), file, previous, user)
+
+
+def _may_lock_out(written: FileMount, settled: FileMount, previous: FileMount, user: str) -> bool:
+    """Return whether a service may lose a file that it could read."""
+    ids = parse_user(user)
+    # A program that starts as root may switch to any user, so root is no known reader.
+    if ids and ids[0]:
+        could_read, can_read = _is_readable(previous, ids), _is_readable(settled, ids)
+    else:
+        could_read = bool(previous.mode & stat.S_IROTH)
+        can_read = bool(settled.mode & stat.S_IROTH or written.uid)
+    # An earlier release has left a file with a stated mode to root, and its service relies on that.
+    return (could_read or not previous.uid) and not can_read
+
+
+def _is_readable(mount: FileMount, ids: tuple[int, int]) -> bool:
+    is_owner = (mount.uid or "0") == str(ids[0])
+    is_in_group = (mount.gid or "0") == str(ids[1])
+    bit = stat.S_IRUSR if is_owner else stat.S_IRGRP if is_in_group else stat.S_IROTH
+    return bool(mount.mode & bit)
+
+
+def _choose_mode(mount: FileMount, file: FileAccess | None, previous: FileMount | None) -> int:
     if file is None or (previous and file.is_guessed):
         return (previous or mount).mode
     mode = file.mode & (_READ_BITS | _EXECUTE_BITS)  # the mount is read-only
     if previous is None or file.is_chosen:
-        return mode
-    # A program that starts as root may switch to any user, so root is no known reader.
-    has_known_reader = bool(mount.uid or (parse_user(user) or (0, 0))[0])
-    if has_known_reader and is_public(previous.mode) and not is_public(mode):
         return mode
     if bool(mode & stat.S_IXUSR) == bool(previous.mode & stat.S_IXUSR):
         return previous.mode
@@ -160,9 +184,10 @@ def _choose_owner(
     if mount.uid or mount.gid:
         return mount
     local = mount  # root's: a public file is then the same from every checkout
-    if file and (not is_public(mount.mode) or (file.is_chosen and (file.uid or file.gid))):
+    is_private = file and not (is_public(file.mode) or is_public(mount.mode))
+    if file and (is_private or (file.is_chosen and is_public(mount.mode) and file.uid + file.gid)):
         local = replace(mount, uid=str(file.uid), gid=str(file.gid))
-    if file and file.is_chosen and not (is_public(file.mode) or is_public(mount.mode)):
+    if file and file.is_chosen and is_private:
         is_same = previous and (previous.uid or "0", previous.gid or "0") == (local.uid, local.gid)
         if not is_same:
             return local
@@ -180,16 +205,15 @@ def _describe(
     hint = "to change that, set `uid` and `mode` where the service mounts it"
     if has_mode:
         return ""
-    if is_public(settled.mode) != is_public(file.mode) and not file.is_guessed:
-        return f"stays {owner} as deployed, unlike its file here; {hint}"
+    is_open = bool(settled.mode & stat.S_IROTH)
+    if is_open != bool(file.mode & stat.S_IROTH) and not file.is_guessed:
+        readers = ", so every user of the container can read it" if is_open else ""
+        return f"stays {owner} as deployed, unlike its file here{readers}; {hint}"
     ids = parse_user(user)
-    is_owner = ids and (settled.uid or "0") == str(ids[0])
-    is_in_group = ids and (settled.gid or "0") == str(ids[1]) and settled.mode & stat.S_IRGRP
-    if is_public(settled.mode) or is_owner or is_in_group or (ids and not ids[0]):
+    if is_open or (ids and (not ids[0] or _is_readable(settled, ids))):
         return ""
     if ids:
-        return f"belongs to {owner} like its file, so user {ids[0]} may not read it; {hint}"
-    is_narrowed = previous is not None and is_public(previous.mode)
-    if is_narrowed or (previous is None and not file.is_chosen):
-        return f"belongs to {owner} like its file, so only that owner and root can read it; {hint}"
+        return f"belongs to {owner}, so user {ids[0]} may not read it; {hint}"
+    if previous is None or previous.uid != settled.uid:
+        return f"belongs to {owner}, so only that owner and root can read it; {hint}"
     return ""

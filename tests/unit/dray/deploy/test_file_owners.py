@@ -12,6 +12,7 @@ from tests.support.builders import a_service
 
 LAPTOP, CI, GIT = FileAccess(0o600, 501, 20), FileAccess(0o644, 1001, 1001), FileAccess(0o444)
 SERVER = FileAccess(0o640, 70, 71, is_chosen=True)
+ROOTS = FileAccess(0o600, is_chosen=True)
 OPEN, PRIVATE = ("", "", 0o444), ("70", "71", 0o440)
 
 
@@ -39,7 +40,10 @@ def deploy(file, deployed=None, *, user="", old_user=None, source="file", **stat
 
 def test_on_the_server_a_file_keeps_its_owner_and_mode():
     """As under Compose, also if the service's user cannot read it, which gets a warning."""
-    assert deploy(SERVER) == deploy(SERVER, ("5", "5", 0o440)) == (PRIVATE, "")
+    for deployed in (None, ("5", "5", 0o440)):  # none after `dray down`
+        access, warning = deploy(SERVER, deployed)
+        assert (access, "only that owner and root" in warning) == (PRIVATE, True)
+    assert deploy(SERVER, PRIVATE) == (PRIVATE, "")
     access, warning = deploy(SERVER, user="33")
     assert (access, "user 33 may not read it" in warning) == (PRIVATE, True)
     assert deploy(SERVER, user="33:71") == (PRIVATE, "")
@@ -51,9 +55,36 @@ def test_after_an_upgrade_only_a_private_or_executable_file_changes():
     for file in (CI, GIT, FileAccess(0o664, 5, 5, is_chosen=True)):
         assert deploy(file, OPEN) == (OPEN, "")
     assert deploy(CI) == (OPEN, "")
-    access, warning = deploy(SERVER, OPEN)
-    assert (access, "only that owner and root" in warning) == (PRIVATE, True)
+    assert deploy(SERVER, OPEN, user="70") == (PRIVATE, "")
     assert deploy(FileAccess(0o555), OPEN)[0][2] == 0o555
+
+
+@pytest.mark.parametrize("user", ["", "0", "33", "postgres"])
+@pytest.mark.parametrize("file", [SERVER, ROOTS, LAPTOP])
+def test_no_file_locks_a_running_service_out(file, user):
+    """Its user may be the image's, or the one that its entrypoint switches to."""
+    access, warning = deploy(file, OPEN, user=user)
+    assert (access, "every user of the container can read it" in warning) == (OPEN, True)
+    for_roots_group = ("", "", 0o440)
+    assert deploy(file, for_roots_group, user=user, mode=0o440) == (for_roots_group, "")
+
+
+def test_a_private_file_on_the_server_can_get_another_owner():
+    """Unless the service is known to lose it. A stated mode makes a deployed file private."""
+    access, warning = deploy(ROOTS, PRIVATE)
+    assert (access, "only that owner and root" in warning) == (("0", "0", 0o400), True)
+    assert deploy(ROOTS, PRIVATE, user="70")[0] == PRIVATE
+    assert deploy(SERVER, OPEN, mode=0o440) == (PRIVATE, "")
+
+
+@pytest.mark.parametrize("user", ["", "33"])
+@pytest.mark.parametrize("server", [ROOTS, FileAccess(0o644, 5, 5, is_chosen=True)])
+def test_deployers_that_take_turns_replace_no_container(server, user):
+    """Once the server has had its turn, whoever was first."""
+    files = (server, LAPTOP, CI, GIT, None)
+    for first in files:
+        settled = deploy(server, deploy(first, user=user)[0], user=user)[0]
+        assert {deploy(file, settled, user=user)[0] for file in files} == {settled}
 
 
 @pytest.mark.parametrize("user", ["", "70", "postgres"])
@@ -64,12 +95,8 @@ def test_another_deployer_changes_nothing(file, user):
 
 
 def test_a_laptops_private_file_goes_to_the_services_user_if_that_is_known():
-    """Otherwise a running service keeps its access, and a new one gets a warning."""
-    given = (("33", "34", 0o400), "")
-    assert deploy(LAPTOP, user="33:34") == deploy(LAPTOP, OPEN, user="33:34") == given
-    for user in ("", "0"):
-        access, warning = deploy(LAPTOP, OPEN, user=user)
-        assert (access, "stays 0:0 with mode 0444" in warning) == (OPEN, True)
+    """Otherwise a new service gets a warning."""
+    assert deploy(LAPTOP, user="33:34") == (("33", "34", 0o400), "")
     access, warning = deploy(LAPTOP)
     assert (access, "only that owner and root" in warning) == (("501", "20", 0o400), True)
 
@@ -83,7 +110,8 @@ def test_a_services_own_file_follows_its_user():
 def test_what_the_compose_file_states_wins_and_a_variable_has_no_owner():
     """`mode: 0444` is the way to keep a private file readable."""
     assert deploy(SERVER, OPEN, mode=0o444) == (OPEN, "")
-    assert deploy(LAPTOP, OPEN, uid="5")[0] == ("5", "", 0o400)
+    assert deploy(LAPTOP, uid="5")[0] == deploy(ROOTS, OPEN, uid="5")[0] == ("5", "", 0o400)
+    assert deploy(CI, mode=0o440)[0] == deploy(GIT, mode=0o440)[0] == ("", "", 0o440)
     assert deploy(LAPTOP, PRIVATE, mode=0o400)[0] == ("70", "71", 0o400)
     assert deploy(SERVER, PRIVATE, source="environment") == (OPEN, "")
 
