@@ -45,6 +45,7 @@ from dray.views import (
 lazy from dray.compose.mounts.local_mounts import LocalMountSources
 lazy from dray.deploy.file_owners import apply_file_access, list_source_paths, read_file_access
 lazy from dray.deploy.git_commit import read_commit
+lazy from dray.deploy.home_paths import find_home_configs
 lazy from dray.deploy.images.build_graph import (
     link_builds,
     order_builds_by_dependency,
@@ -251,8 +252,12 @@ class Deployment:
         self._submission = await asyncio.to_thread(describe)
 
     async def _apply_file_access(self, client: Client) -> list[Notice]:
-        """Give configs and secrets the owners and modes of their files; return the warnings."""
+        """Check the files of configs and secrets, apply their owners and modes; return warnings."""
         cluster, loaded = await fetch_cluster_facts(client, self._deployed), self.loaded
+        if refusals := await asyncio.to_thread(
+            find_home_configs, loaded.project, loaded.config, self.directory, cluster
+        ):
+            raise build_compose_error(refusals)
         is_server = cluster.is_only_this_host or bool(cluster.local_node_identifiers)
         project, notices = await asyncio.to_thread(
             apply_file_access,

@@ -1,4 +1,4 @@
-"""Finds the mounts whose source is in the deployer's home directory, outside the checkout.
+"""Finds the mounts and configs from the deployer's home directory, outside the checkout.
 
 Under Compose, `~/.ssh:/root/.ssh:ro` lends the keys to a container on the same computer. To send
 them to a cluster is something else, and each colleague who deploys would send their own.
@@ -11,11 +11,22 @@ import os
 import pwd
 from collections.abc import Collection, Mapping
 from pathlib import Path
+from typing import Any, Final
 
-from dray.compose import Problem
+from dray.compose import Position, Problem
 from dray.compose.mounts.local_mounts import LocalMountSources
 from dray.compose.mounts.mount_plan import ClusterFacts, iter_bind_mounts, make_mount_problem
+from dray.compose.parse.tree import mark_at
 from dray.model import ProjectSpec
+
+_REASON: Final = (
+    "is not sent to the cluster, because it has files of your home directory that are outside the "
+    "checkout"
+)
+_HINT: Final = (
+    "copy what the service needs into the checkout, or declare a key as a secret with `file:`; if "
+    "the checkout has no .git, run `git init` at its top"
+)
 
 
 def find_home_mounts(
@@ -28,27 +39,49 @@ def find_home_mounts(
 
     There are none on a node, where the home directory is the server's.
     """
-    if cluster.local_node_identifiers or cluster.is_only_this_host or cluster.is_takeover:
+    if _is_on_node(cluster):
         return {}
-    homes, refusals = _list_homes(), {}
+    refusals = {}
     for bind in iter_bind_mounts(project):
         if not files.is_local_bind_mount(bind.mount):
             continue
         problem = make_mount_problem(
             config,
             bind,
-            f"{files.format_path(bind.path)} is not sent to the cluster, because it has files of "
-            "your home directory that are outside the checkout",
-            "copy what the service needs into the checkout, or declare a key as a secret with "
-            "`file:`; for a directory of the server, write its absolute path there",
+            f"{files.format_path(bind.path)} {_REASON}",
+            f"{_HINT}; for a directory of the server, write its absolute path there",
         )
-        directories = [files.project_directory]
-        if problem.position and os.path.isfile(problem.position.file):  # it may be an included one
-            directories.append(os.path.dirname(problem.position.file))
-        is_private = any(is_private_path(bind.path, home, directories) for home in homes)
+        is_private = _is_in_a_home(bind.path, files.project_directory, problem.position)
         if is_private and files.read_source(bind.path).has_content:
             refusals[bind.service.name, bind.mount.target] = problem
     return refusals
+
+
+def find_home_configs(
+    project: ProjectSpec, config: Mapping[str, Any], project_directory: str, cluster: ClusterFacts
+) -> tuple[Problem, ...]:
+    """Return the refusal of each such config; unlike a secret, it is stored as it is. Blocks."""
+    refusals = []
+    for spec in () if _is_on_node(cluster) else project.configs:
+        path = ((config.get("configs") or {}).get(spec.key) or {}).get("file")
+        mark = mark_at(config, ("configs", spec.key, "file"))
+        position = Position(*mark) if mark else None
+        if path and spec.content and _is_in_a_home(path, project_directory, position):
+            refusals.append(
+                Problem(position, f"configs.{spec.key}.file", f"{path} {_REASON}", _HINT)
+            )
+    return tuple(refusals)
+
+
+def _is_on_node(cluster: ClusterFacts) -> bool:
+    return bool(cluster.local_node_identifiers) or cluster.is_only_this_host or cluster.is_takeover
+
+
+def _is_in_a_home(path: str, project_directory: str, position: Position | None) -> bool:
+    directories = [project_directory]
+    if position and os.path.isfile(position.file):  # it may be an included one
+        directories.append(os.path.dirname(position.file))
+    return any(is_private_path(path, home, directories) for home in _list_homes())
 
 
 def is_private_path(path: str, home: str, directories: Collection[str]) -> bool:
@@ -100,4 +133,5 @@ def _list_homes() -> set[str]:
     homes = {os.path.expanduser("~")}
     with contextlib.suppress(KeyError):  # a container's user may have no account
         homes.add(pwd.getpwuid(os.getuid()).pw_dir)
-    return {os.path.normpath(home) for home in homes if os.path.isabs(home)}
+    # Docker sets HOME to / for such a user.
+    return {os.path.normpath(home) for home in homes if os.path.isabs(home)} - {"/"}

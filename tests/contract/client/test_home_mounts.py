@@ -66,6 +66,7 @@ def up(home, monkeypatch):
             local_files, "_read_cluster_facts", lambda _, old, **__: ClusterFacts(old, node)
         )
         web = {"image": "web", "volumes": mounts, "secrets": [*top.get("secrets", ())]}
+        web["configs"] = [*top.get("configs", ())]
         content = {"services": {"web": web, "db": {"image": "db"}}, **top}
         await rig.write({"ann/repo/shop/compose.yaml": json.dumps(content)})
         file = str(home / "repo/shop/compose.yaml")
@@ -87,6 +88,8 @@ async def test_a_mount_from_the_home_directory_is_refused(tmp_path, home, up):
             messages = await up(rig, mount, status=1)
             assert REFUSAL in messages
             assert "services.web.volumes[0]" in messages
+        messages = await up(rig, status=1, configs={"key": {"file": "~/.ssh/id"}})
+        assert (REFUSAL in messages, "configs.key.file" in messages) == (True, True)
         assert not (await client.list_projects()).projects
 
         await up(rig, "~/.ssh:/k:ro", services=["db"])
@@ -96,8 +99,9 @@ async def test_a_mount_from_the_home_directory_is_refused(tmp_path, home, up):
         included = {"services": {"other": {"image": "web", "volumes": ["./conf:/c:ro"]}}}
         await rig.write({"ann/other/compose.yaml": json.dumps(included)})
         secrets, include = {"key": {"file": "~/.ssh/id"}}, ["../../other/compose.yaml"]
+        await up(rig, configs={"own": {"file": "../shared/a"}})
         await up(rig, "../shared:/s:ro", "~/absent:/a", secrets=secrets, include=include)
-        await up(rig, "~/.ssh:/k:ro", node=("n1", node_id(1), "192.0.2.1"))
+        await up(rig, "~/.ssh:/k:ro", node=("n1", node_id(1), "192.0.2.1"), configs=secrets)
 
 
 async def test_a_volume_that_exists_stays_but_gets_no_files_from_the_home(tmp_path, up):
