@@ -98,14 +98,16 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             "tasks stop here, and start elsewhere half a minute later. To move them first, "
             f"run on another node: dray node drain {node.name}"
         )
+    is_given_up = original or args.volumes or is_removal_approved(layout)
+    saves_secrets = args.force and node.node_id and not is_given_up
     if sys.stdin.isatty() or not args.force:  # in a script, --force says that it is meant
         lost = " and volumes" if args.volumes else ""
-        question = f"Stop dray's containers{lost} here, and leave the cluster?"
+        saved = " save secrets unencrypted for Compose," if saves_secrets else ""
+        question = f"Stop dray's containers{lost} here,{saved} and leave the cluster?"
         require_confirmation(args, context, question)
     can_ask = bool(node.node_id) and not (original or is_unreachable)
     facts = _record_volumes(context, layout, node, can_ask=can_ask)
-    is_given_up = original or args.volumes or is_removal_approved(layout)
-    if args.force and node.node_id and not is_given_up:
+    if saves_secrets:
         _save_belongings(context, layout, node)
     result = asyncio.run(leaving.leave())
     volumes = asyncio.run(_list_left_volumes(node)) if result.volumes_kept else []
@@ -246,10 +248,11 @@ def _save_belongings(context: Context, layout: HostLayout, node: NodeInstallatio
     for project, hostnames in found.hostnames.items():
         record.hostnames.setdefault(project, {}).update(hostnames)
     write_record(layout, record)
-    if record.saved_secrets:
+    if projects := sorted({name.partition("/")[0] for name in record.saved_secrets}):
         context.warn(
-            f"saved secrets for `dray export compose` in {locate_secrets(layout)}, which only root "
-            "can read; delete it unless Compose is to run these projects here"
+            f"saved the secrets of {', '.join(projects)} for `dray export compose` in "
+            f"{locate_secrets(layout)}, unencrypted and only for root; delete it unless Compose is "
+            "to run these projects here"
         )
 
 

@@ -17,7 +17,7 @@ from dray.errors import FailedPrecondition
 from dray.host.export.core import ExportPlan, LeftVolume, add_hostnames, plan_export
 from dray.host.export.paths import export_path
 from dray.host.export.record import read_record, write_record
-from dray.host.export.secret_files import add_secrets, locate_secrets
+from dray.host.export.secret_files import add_secrets, locate_secrets, remove_secret_files
 from dray.host.layout import HostLayout
 from dray.model import Mount
 from dray.node.runtime.core.volumes import (
@@ -116,8 +116,13 @@ async def export_project(
     if plan.override:
         files.append(await asyncio.to_thread(_write_override, checkout, plan.override))
         report(f"wrote {files[-1]}, which Compose needs to find the data; keep it")
-    for path in duplicates:  # or a later export would undo a change of the project's own file
-        await asyncio.to_thread(path.unlink, missing_ok=True)
+    # With a duplicate, a later export would undo a change of the project's own file.
+    root = locate_secrets(layout)
+    if projects := await asyncio.to_thread(remove_secret_files, root, duplicates):
+        report(
+            f"{root} still has unencrypted secrets of {', '.join(projects)}; delete the "
+            "directories of projects that Compose is not to run here"
+        )
     return list(dict.fromkeys(files))
 
 

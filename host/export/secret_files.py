@@ -10,8 +10,8 @@ import hashlib
 import os
 import stat
 from collections import Counter
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
@@ -101,6 +101,18 @@ def save_secret_files(layout: HostLayout, files: Mapping[str, SecretFile]) -> No
             raise FailedPrecondition(f"cannot write {path}: {error.strerror}") from error
 
 
+def remove_secret_files(root: Path, paths: Iterable[Path]) -> list[str]:
+    """Remove saved files and empty directories; return the projects that still have files."""
+    for path in paths:
+        path.unlink(missing_ok=True)
+    if not strict_path.isdir(root):
+        return []
+    for directory in (*root.iterdir(), root):
+        if strict_path.isdir(directory) and not any(directory.iterdir()):
+            directory.rmdir()
+    return sorted(os.listdir(root)) if strict_path.isdir(root) else []
+
+
 def _set_access(path: Path, model: SecretFile) -> None:
     os.chown(path, model.uid, model.gid)
     path.chmod(model.mode & 0o777)
@@ -127,10 +139,9 @@ def add_secrets(plan: ExportPlan, loaded: Loaded, root: Path, saved: frozenset[s
         own, label = _read_for_compose(mount, secret, entry), f"secret {secret.key} of {service}"
         file = read_secret_file(root / name) if name else None
         if file and own and name == names[1]:  # no service had it, so it was saved without an owner
-            if own.content == file.content:
-                continue
             if entry.get("file"):
                 _set_access(root / name, own)
+            file = replace(own, content=file.content)
         if file and own and own.is_equivalent(file):
             duplicates.append(root / name)
         elif file:

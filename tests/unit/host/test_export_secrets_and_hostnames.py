@@ -19,6 +19,7 @@ from dray.host.export.secret_files import (
     locate_secrets,
     name_secret_file,
     read_secret_file,
+    remove_secret_files,
     save_secret_files,
 )
 from dray.host.layout import HostLayout
@@ -94,6 +95,15 @@ def test_a_secret_of_a_removed_project_gets_the_mode_of_the_projects_file(layout
     name = name_secret_file("shop", "key")
     plan, _ = export(layout, {"file": "old"}, {name: replace(SAVED, mode=0o444)})
     assert read_secret_file(Path(plan.override["secrets"]["key"]["file"])) == SAVED
+
+
+def test_no_copy_outlives_the_export_if_the_projects_have_the_values(layout):
+    """Also after `dray down`. The directory goes with its last file."""
+    write_file(layout.root / "same", b"current", 0o600)
+    saved = {name_secret_file(project, "key"): SAVED for project in ("shop", "blog")}
+    root, (plan, duplicates) = locate_secrets(layout), export(layout, {"file": "same"}, saved)
+    assert (plan.override, remove_secret_files(root, duplicates)) == ({}, ["blog"])
+    assert (remove_secret_files(root, [root / "blog/@key"]), root.exists()) == ([], False)
 
 
 def test_services_with_different_access_get_different_files(layout):
