@@ -24,6 +24,7 @@ EXAMPLES = {
     "dray backup-target add offsite s3://my-bucket/dray": "uses your AWS_* variables",
     "dray backup-target add nas node://host3/srv/backups": "store backups on another node",
     "dray backup-target ls": "show the targets and the last cluster backup",
+    "dray backup-target ls offsite": "list its backups of the cluster's state, with their ids",
     "dray backup-target save-state offsite": "back up the cluster's state now",
     "dray backup-target rm-backup offsite 4f1c09ab": "delete a backup, such as one made by hand",
     "dray backup-target rm nas": "stop using a target; its backups stay",
@@ -35,6 +36,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions = add_actions(parser)
     adding = actions.add_parser("add", help="create or open a repository, and add it as a target")
     listing = actions.add_parser("ls", help="list the targets")
+    listing.add_argument(
+        "name", nargs="?", metavar="NAME", help="list this target's backups of the cluster's state"
+    )
     add_format_flag(listing)
     saving = actions.add_parser("save-state", help="back up the cluster's state to a target now")
     removing = actions.add_parser("rm", help="remove a target from the cluster; its backups stay")
@@ -76,11 +80,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    from dray.cli.views.backups import BackupTargetsView
+    from dray.cli.views.backups import BackupsView, BackupTargetsView
 
     if args.action == "add":
         spec, credentials = _read_target(args)
         context.call(lambda client: _add_target(client, context, args, spec, credentials))
+    elif args.action == "ls" and args.name:
+        listed = context.call(lambda client: client.list_backups("", target=args.name))
+        context.print_result(BackupsView("", listed.backups, context.unix_s()))
     elif args.action == "ls":
         reply = context.call(lambda client: client.list_backup_targets())
         context.print_result(BackupTargetsView(reply.targets, context.unix_s()))

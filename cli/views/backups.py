@@ -97,13 +97,15 @@ def format_protection(volume: ProtectedVolume, now_s: float) -> str:
     return ", ".join(parts)
 
 
-def describe_kept(volumes: Sequence[ProtectedVolume], name: str = "") -> Iterator[str]:
-    """Yield which scheduled backups each volume keeps, or only the volume with a name."""
+def describe_policies(volumes: Sequence[ProtectedVolume], name: str = "") -> Iterator[str]:
+    """Yield what each volume keeps and when it is verified, or only the volume with a name."""
     for volume in volumes:
         if volume.retention is not None and name in ("", volume.volume, volume.name):
             is_default = volume.retention == DEFAULT_RETENTION
             kept = _DEFAULT_KEPT_TEXT if is_default else describe_retention(volume.retention)
             yield f"Scheduled backups that {volume.project}/{volume.volume} keeps: {kept}."
+            if due_s := volume.next_verification_unix_s:
+                yield f"Its next verification is due at {format_timestamp(due_s)}."
 
 
 def list_protection_warnings(volumes: Sequence[ProtectedVolume]) -> Iterator[str]:
@@ -135,7 +137,10 @@ def protection_to_json(volume: ProtectedVolume) -> dict[str, object]:
         **_history_to_json(volume.backups),
         "warning": volume.warning,
         "is_suspect": volume.is_suspect,
-        "verification": _history_to_json(volume.verifications),
+        "verification": {
+            **_history_to_json(volume.verifications),
+            "next": format_timestamp(volume.next_verification_unix_s),
+        },
         "running": format_progress(volume.running) if volume.running else "",
     }
 
@@ -195,7 +200,7 @@ class BackupTargetsView:
 
 @dataclass(frozen=True, slots=True)
 class BackupsView:
-    """The backups of a project, oldest first; `now_s` is the wall clock."""
+    """The backups of a project or of the cluster's state, oldest first; `now_s` is the time."""
 
     project: str
     backups: Sequence[Backup]
@@ -206,7 +211,7 @@ class BackupsView:
         rows = tuple(
             (
                 backup.backup_id[:SHORT_ID_LENGTH],
-                f"{self.project}/{backup.volume}",
+                f"{self.project}/{backup.volume}" if self.project else "(cluster state)",
                 format_timestamp(backup.unix_s),
                 format_age(backup.unix_s, self.now_s),
                 "" if backup.size_bytes is None else format_size(backup.size_bytes),

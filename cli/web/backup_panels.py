@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dray.cli.dashboard.page_loaders import PageDataSources
-from dray.cli.views.backups import BackupsView, describe_kept
+from dray.cli.views.backups import BackupsView, describe_policies
 from dray.cli.web.panel_values import Values
 from dray.cli.web.parameters import Selection
 from dray.cli.web.permissions import is_denied
@@ -31,5 +31,5 @@ async def load_backups(sources: PageDataSources, selection: Selection) -> Values
     return {
         "has_target": True,
         "listing": list_table(table, backups, selection.search),
-        "kept": " ".join(describe_kept(protected, selection.volume)),
+        "kept": " ".join(describe_policies(protected, selection.volume)),
     }

@@ -87,7 +87,10 @@ class VolumeCalls(StreamCalls, UnaryCalls):
     async def list_backups(
         self, project: str, volume: str = "", *, target: str = ""
     ) -> views.ListBackupsResponse:
-        """Return the backups that a target has of a volume, or of a project; oldest first."""
+        """Return the backups that a target has of a volume, or of a project; oldest first.
+
+        With an empty `project`, an admin gets those of the cluster's state.
+        """
         request = cluster_pb2.ListBackupsRequest(project=project, volume=volume, target=target)
         parts = [part async for part in self._stream_and_decode(request, views.ListBackupsResponse)]
         backups = (backup for part in parts for backup in part.backups)

@@ -28,6 +28,7 @@ class Failure(enum.Enum):
     TARGET_FULL = "target-full"
     BAD_HOST_KEY = "bad-host-key"
     BAD_CERTIFICATE = "bad-certificate"
+    BAD_REQUEST = "bad-request"
     DELETION_FORBIDDEN = "deletion-forbidden"
     ACCESS_DENIED = "access-denied"
     UNREACHABLE = "unreachable"
@@ -41,7 +42,7 @@ class Failure(enum.Enum):
 # restic retries these for up to 15 minutes, in vain.
 PERMANENT_FAILURES: Final = frozenset(
     {Failure.TARGET_FULL, Failure.LOCAL_DISK_FULL, Failure.BAD_CERTIFICATE}
-    | {Failure.ACCESS_DENIED, Failure.DELETION_FORBIDDEN}
+    | {Failure.ACCESS_DENIED, Failure.DELETION_FORBIDDEN, Failure.BAD_REQUEST}
 )
 
 # The first match wins: a cause comes before the failures that follow from it.
@@ -53,6 +54,10 @@ _PATTERN_BY_FAILURE: Final = {
     r"|write.*ssh_fx_failure",  # OpenSSH has no code for a full disk
     Failure.BAD_HOST_KEY: r"host key verification failed",
     Failure.BAD_CERTIFICATE: r"x509: |failed to verify certificate|cannot parse root certificate",
+    Failure.BAD_REQUEST: r"bucket name (cannot|contains invalid)|specified bucket is not valid"
+    r"|authorization header is malformed|addressed using the specified endpoint"
+    r"|http response to https client|http request to an https server"
+    r"|requests must be made to api port|difference between the request time",
     Failure.DELETION_FORBIDDEN: r"Remove\(<\w+/\w+>\).*(denied|forbidden|not permitted|worm"
     r"|object ?lock|retention|immutab)",
     Failure.ACCESS_DENIED: r"access ?denied|permission denied|read-only file system|forbidden"
@@ -177,6 +182,11 @@ def _describe_target_failure(
             ErrorCode.FAILED_PRECONDITION,
             f"the TLS certificate of {url} is not trusted: {detail.rpartition('x509: ')[2]}",
             "check the host name, and give a private CA with --ca-file",
+        ),
+        Failure.BAD_REQUEST: (
+            ErrorCode.FAILED_PRECONDITION,
+            f"cannot use {url}: {detail}",
+            "check the URL, the region and the node's clock",
         ),
         Failure.BAD_HOST_KEY: (
             ErrorCode.FAILED_PRECONDITION,

@@ -62,6 +62,8 @@ class ProtectedVolume:
         has_database: For unprotected data: the node has seen the files of a database in this
             volume.
         retention: The volume's scheduled backups that are kept. None: it has no policy.
+        next_verification_unix_s: When its next scheduled verification is due, which may be in the
+            past; 0: none is.
     """
 
     project: str
@@ -77,6 +79,7 @@ class ProtectedVolume:
     is_suspect: bool = False
     has_database: bool = False
     retention: Retention | None = None
+    next_verification_unix_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -208,6 +208,7 @@ class DataEntry:
         writers: The database servers and foreign containers that may write to it, at most 10.
         database_directory: The directory of `database`, relative to the volume or the path: "." or
             "18/docker".
+        is_file: The path is not a directory.
     """
 
     name: str
@@ -220,6 +221,7 @@ class DataEntry:
     project: str = ""
     writers: tuple[DataWriter, ...] = ()
     database_directory: str = ""
+    is_file: bool = False
 
 
 @dataclass(frozen=True, slots=True)

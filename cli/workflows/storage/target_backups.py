@@ -15,7 +15,7 @@ from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.transfer_progress import TransferDisplay
 from dray.cli.views.backups import (
     BackupsView,
-    describe_kept,
+    describe_policies,
     describe_restore,
     format_backup,
     format_saved,
@@ -47,7 +47,7 @@ async def run_backup_action(
                 context.print_result(BackupsView(project, reply.backups, SystemClock().unix_s()))
                 if context.is_table:
                     protected = (await client.list_protected_volumes(project)).volumes
-                    for line in describe_kept(protected, volume):
+                    for line in describe_policies(protected, volume):
                         print(line, file=context.err)
             case "backup" | "verify" if not volume:
                 return await _run_for_project(client, context, project, args, selection)

@@ -216,7 +216,7 @@ class BackupTarget(_message.Message):
     volume_count: _builtins.int
     """Volumes that are backed up to it."""
     problem: _builtins.str
-    """Why images could not be saved or old backups removed; empty: they could."""
+    """Its damage, and why images could not be saved or old backups removed; empty: none of these."""
     @_builtins.property
     def spec(self) -> Global___BackupTargetSpec:
         """The target's location. Absent: the caller may not see that."""
@@ -267,6 +267,7 @@ class ProtectedVolume(_message.Message):
     IS_SUSPECT_FIELD_NUMBER: _builtins.int
     HAS_DATABASE_FIELD_NUMBER: _builtins.int
     RETENTION_FIELD_NUMBER: _builtins.int
+    NEXT_VERIFICATION_UNIX_S_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The volume's project."""
     volume: _builtins.str
@@ -287,6 +288,8 @@ class ProtectedVolume(_message.Message):
     """
     has_database: _builtins.bool
     """For unprotected data: the node has seen the files of a database in this volume."""
+    next_verification_unix_s: _builtins.float
+    """When its next scheduled verification is due, which may be in the past; 0: none is."""
     @_builtins.property
     def backups(self) -> Global___RunHistory:
         """The volume's backups.
@@ -323,10 +326,11 @@ class ProtectedVolume(_message.Message):
         is_suspect: _builtins.bool = ...,
         has_database: _builtins.bool = ...,
         retention: _spec_pb2.Retention | None = ...,
+        next_verification_unix_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "retention", b"retention", "running", b"running", "verifications", b"verifications"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "has_database", b"has_database", "is_suspect", b"is_suspect", "name", b"name", "node", b"node", "project", b"project", "retention", b"retention", "running", b"running", "schedule", b"schedule", "target", b"target", "verifications", b"verifications", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "has_database", b"has_database", "is_suspect", b"is_suspect", "name", b"name", "next_verification_unix_s", b"next_verification_unix_s", "node", b"node", "project", b"project", "retention", b"retention", "running", b"running", "schedule", b"schedule", "target", b"target", "verifications", b"verifications", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13638,7 +13638,7 @@ class ListBackupsRequest(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
     project: _builtins.str
-    """The project, which need not exist any more."""
+    """The project, which need not exist any more; empty: the cluster's state, only for an admin."""
     volume: _builtins.str
     """The volume, named as in `ProtectedVolume.volume`; empty: all of the project."""
     target: _builtins.str

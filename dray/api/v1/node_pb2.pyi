@@ -4057,6 +4057,7 @@ class DataEntry(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     WRITERS_FIELD_NUMBER: _builtins.int
     DATABASE_DIRECTORY_FIELD_NUMBER: _builtins.int
+    IS_FILE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Docker's name of the volume, or the path."""
     has_content: _builtins.bool
@@ -4075,6 +4076,8 @@ class DataEntry(_message.Message):
     """The project that owns the volume; empty: none."""
     database_directory: _builtins.str
     """The directory of `database`, relative to the volume or the path: "." or "18/docker"."""
+    is_file: _builtins.bool
+    """The path is not a directory."""
     @_builtins.property
     def writers(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataWriter]:
         """The database servers and foreign containers that may write to it, at most 10."""
@@ -4092,10 +4095,11 @@ class DataEntry(_message.Message):
         project: _builtins.str = ...,
         writers: _abc.Iterable[Global___DataWriter] | None = ...,
         database_directory: _builtins.str = ...,
+        is_file: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "database_directory", b"database_directory", "has_content", b"has_content", "is_partial", b"is_partial", "is_remote", b"is_remote", "modified_unix_s", b"modified_unix_s", "name", b"name", "project", b"project", "size_bytes", b"size_bytes", "writers", b"writers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "database_directory", b"database_directory", "has_content", b"has_content", "is_file", b"is_file", "is_partial", b"is_partial", "is_remote", b"is_remote", "modified_unix_s", b"modified_unix_s", "name", b"name", "project", b"project", "size_bytes", b"size_bytes", "writers", b"writers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -47,6 +47,7 @@ class Contents:
     size_bytes: int = 0
     is_partial: bool = False
     modified_unix_s: float = 0.0
+    is_file: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +76,9 @@ def read_contents(path: str, timeout_s: float = _WALK_TIMEOUT_S) -> Contents:
     except FileNotFoundError, NotADirectoryError, ValueError:
         return Contents()
     if not stat.S_ISDIR(root.st_mode):
-        return Contents(True, True, size_bytes=root.st_size, modified_unix_s=root.st_mtime)
+        return Contents(
+            True, True, size_bytes=root.st_size, modified_unix_s=root.st_mtime, is_file=True
+        )
     deadline_s = time.monotonic() + timeout_s
     # By name first: the walk may end before it has listed a large directory.
     known = (store for name, store in STORE_BY_FILE.items() if os.path.lexists(f"{path}/{name}"))

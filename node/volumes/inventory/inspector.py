@@ -499,4 +499,5 @@ def _build_entry(name: str, project: str, contents: Contents) -> DataEntry:
         contents.modified_unix_s,
         project=project,
         database_directory=contents.database_directory if contents.database else "",
+        is_file=contents.is_file,
     )

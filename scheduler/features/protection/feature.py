@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from dray.api.v1 import cluster_pb2
@@ -13,10 +14,14 @@ from dray.scheduler.application.feature import Feature, Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.features.protection.core.changes import apply_change, draft_change, get_revision
 from dray.scheduler.features.protection.core.coverage import describe_change
+from dray.scheduler.features.volumes.core.inventory.unchecked_nodes import NAMES_MAX
+from dray.scheduler.features.volumes.handlers.inventory import NODES_MAX, InventoryHandlers
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.environment import HandlerResult
-from dray.views import DataProtection, GetProtectionResponse, ProtectionChange
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.volume_records import BackupStatus
+from dray.views import DataProtection, DataQuery, GetProtectionResponse, ProtectionChange
 
 DATA_MAX: Final = 5_000  # of a response
 
@@ -34,6 +39,11 @@ class ProtectionHandlers(Handlers):
         observed = state.leader_state.observed if state.leader_state else ObservedState()
         view = ReplicationView(snapshot, observed, self._environment.clock.unix_s())
         data = await asyncio.to_thread(describe_change, view, after, set(request.projects))
+        if state.leader_state and (files := await self._find_files(snapshot, data)):
+            statuses = {**snapshot.backup_statuses, **files}
+            view = replace(view, snapshot=replace(snapshot, backup_statuses=statuses))
+            after = replace(after, backup_statuses=statuses)
+            data = await asyncio.to_thread(describe_change, view, after, set(request.projects))
         response = GetProtectionResponse(
             defaults=after.protection.defaults if after.protection else (),
             data=_truncate(data),
@@ -42,6 +52,29 @@ class ProtectionHandlers(Handlers):
             unprotected_count=sum(bool(item.unaccepted_gaps) for item in data),
         )
         return HandlerResult(response, state)
+
+    async def _find_files(
+        self, snapshot: Snapshot, data: Sequence[DataProtection]
+    ) -> dict[VolumeKey, BackupStatus]:
+        """Ask the nodes which host paths are single files, as their first backups would find."""
+        known = {node.name for node in snapshot.nodes.values()}
+        statuses = snapshot.backup_statuses.items()
+        saved = {key for key, status in statuses if status.backups.succeeded_unix_s}
+        nodes = {
+            key: item.node
+            for item in data
+            if item.backup_target and item.name.startswith("/") and item.node in known
+            if (key := VolumeKey(item.project, item.name)) not in saved
+        }
+        query = DataQuery(tuple(sorted({key.volume for key in nodes}))[:NAMES_MAX])
+        asked = sorted(set(nodes.values()))[:NODES_MAX]
+        found = await self._app.get(InventoryHandlers).ask_nodes(asked, query)
+        files = {(one.node, entry.name) for one in found for entry in one.entries if entry.is_file}
+        return {
+            key: BackupStatus(key.project, key.volume, "", is_file=True)
+            for key, node in nodes.items()
+            if (node, key.volume) in files
+        }
 
     @Rpc("UpdateProtection", Right.ADMINISTER)
     async def _update(self, request: cluster_pb2.UpdateProtectionRequest) -> HandlerResult:

@@ -191,6 +191,8 @@ class BackupTargetRecord:
         repairs: The repairs of such damage.
         repair_delay_s: How long after a failed repair the next one starts.
         damaged_backup_ids: The backups that cannot be restored.
+        lacks_state: A repair has left the newest state backup damaged, and it is not replaced.
+        lacks_images: A repair has left an image damaged, and it is not replaced.
         image_backups: The saving of images; its time of success is that of `cluster_backups` once
             the newest backup has its images.
     """
@@ -206,6 +208,8 @@ class BackupTargetRecord:
     repairs: RunHistory = RunHistory()
     repair_delay_s: float = 0.0
     damaged_backup_ids: tuple[str, ...] = ()
+    lacks_state: bool = False
+    lacks_images: bool = False
     image_backups: RunHistory = RunHistory()
 
 

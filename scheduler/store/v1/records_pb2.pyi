@@ -2757,6 +2757,8 @@ class BackupTargetRecord(_message.Message):
     REPAIRS_FIELD_NUMBER: _builtins.int
     REPAIR_DELAY_S_FIELD_NUMBER: _builtins.int
     DAMAGED_BACKUP_IDS_FIELD_NUMBER: _builtins.int
+    LACKS_STATE_FIELD_NUMBER: _builtins.int
+    LACKS_IMAGES_FIELD_NUMBER: _builtins.int
     IMAGE_BACKUPS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Its name."""
@@ -2770,6 +2772,10 @@ class BackupTargetRecord(_message.Message):
     """What has shown that the repository is damaged; empty: nothing, since its last repair."""
     repair_delay_s: _builtins.float
     """How long after a failed repair the next one starts."""
+    lacks_state: _builtins.bool
+    """A repair has left the newest backup of the cluster's state damaged, and none was made since."""
+    lacks_images: _builtins.bool
+    """A repair has left an image damaged, and the images have not been saved since."""
     @_builtins.property
     def spec(self) -> _backup_pb2.BackupTargetSpec:
         """Where it is."""
@@ -2810,11 +2816,13 @@ class BackupTargetRecord(_message.Message):
         repairs: _backup_pb2.RunHistory | None = ...,
         repair_delay_s: _builtins.float = ...,
         damaged_backup_ids: _abc.Iterable[_builtins.str] | None = ...,
+        lacks_state: _builtins.bool = ...,
+        lacks_images: _builtins.bool = ...,
         image_backups: _backup_pb2.RunHistory | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "expiries", b"expiries", "image_backups", b"image_backups", "repairs", b"repairs", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "created_unix_s", b"created_unix_s", "credentials", b"credentials", "damage", b"damage", "damaged_backup_ids", b"damaged_backup_ids", "expiries", b"expiries", "image_backups", b"image_backups", "name", b"name", "repair_delay_s", b"repair_delay_s", "repairs", b"repairs", "sealed_by", b"sealed_by", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "created_unix_s", b"created_unix_s", "credentials", b"credentials", "damage", b"damage", "damaged_backup_ids", b"damaged_backup_ids", "expiries", b"expiries", "image_backups", b"image_backups", "lacks_images", b"lacks_images", "lacks_state", b"lacks_state", "name", b"name", "repair_delay_s", b"repair_delay_s", "repairs", b"repairs", "sealed_by", b"sealed_by", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +15,7 @@ from dray.model import Confinement, ImageOptions, ServiceKey
 from dray.restic.failures import Failure, build_error
 from dray.restic.location import LocationKind
 from dray.scheduler.features.images.lost_builds import find_lost_builds
+from dray.scheduler.features.volumes.backups.loop import BackupLoop
 from dray.scheduler.features.volumes.core.backups import images as catalog
 from dray.scheduler.features.volumes.core.backups.catalog import tag_cluster_backup
 from dray.scheduler.features.volumes.core.problems import list_backup_symptoms
@@ -34,7 +36,7 @@ class Shop:
         self.made, self.client, self.backups = made, client, made.first.volumes.backups
         self.images = {node_id(1): set(), node_id(2): {OLD, NEW, API}}
         self.snapshots, self.jobs, self.broken = [], [], set()
-        self.read_errors = {}
+        self.read_errors, self.damaged_ids = {}, ()
 
     @asynccontextmanager
     async def open(self, node, request):
@@ -46,7 +48,7 @@ class Shop:
         if request.inspect_data:
             yield FakeRelay([DataInventory()], request)
             return
-        job, reports = request.backup, [BackupReport(summary="done")]
+        job, reports = request.backup, [BackupReport(summary="done", damaged_ids=self.damaged_ids)]
         self.jobs.append(job)
         if "target" in self.broken or (job.save_image and job.save_image.name in self.broken):
             raise FailedPrecondition("s3://bucket is broken")
@@ -227,3 +229,37 @@ async def test_an_image_expires_with_the_last_backup_that_names_it():
         assert await shop.backups.images.list_expired(node, job, backups, ["volume"]) == []
         assert await shop.backups.images.list_expired(node, job, backups, ["first"]) == ["gone"]
         assert not any(tag.startswith(("cluster=", "project=")) for tag in shop.snapshots[0].tags)
+
+
+async def test_what_a_repair_has_left_damaged_is_saved_at_once_and_is_a_problem_until_then():
+    """Neither a failure nor a run that began before the repair ends the problem."""
+    async with deployed() as shop:
+        await shop.save()
+        backups, results, now_s = shop.backups, shop.backups.results, shop.made.clock.unix_s()
+        shop.snapshots.append(StoredSnapshot("state", tags=tag_cluster_backup(shop.state.cluster)))
+        await results.record_damage(shop.state.backup_targets["s3"], "a pack is missing", "")
+        before = shop.state.backup_targets["s3"]
+        assert "dray repairs it" in (await shop.client.list_backup_targets()).targets[0].problem
+        shop.damaged_ids = (NEW, "state")
+        await backups.repairs.repair(before, lambda _: None)
+
+        def list_damage():
+            symptoms = list_backup_symptoms(shop.state, now_s)
+            return [symptom.problem.cause for symptom in symptoms if symptom.topic == "damage"]
+
+        await results.record_cluster_backup(before, now_s)
+        await results.record_image_backup(before, now_s)
+        target = shop.state.backup_targets["s3"]
+        assert "run `dray backup-target save-state s3`" in list_damage()[0]
+        daily = replace(target, spec=replace(target.spec, cluster_schedule="@daily"))
+        schedule = BackupLoop(backups, SimpleNamespace(back_up=print), None)
+        due = schedule._list_due_runs(replace(shop.state, backup_targets={"s3": daily}))
+        assert [run.name[0] for run in due] == ["cluster backup", "image backup"]
+        await results.record_cluster_backup(target, now_s)
+        shop.broken = {NEW}
+        with pytest.raises(FailedPrecondition):
+            await shop.save()
+        assert list_damage() == ["an image has lost data; dray saves it again"]
+        shop.broken = set()
+        assert (await shop.save()).count(NEW) == 2
+        assert list_damage() == []

@@ -13,8 +13,16 @@ from dray.model import Mount, MountKind, VolumeSpec
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.scheduler.store.interface import Put, Txn
-from dray.views import ChangeKind, DataEntry, DataInventory, InspectDataResponse, ProtectionChange
+from dray.views import (
+    BackupTargetSpec,
+    ChangeKind,
+    DataEntry,
+    DataInventory,
+    InspectDataResponse,
+    ProtectionChange,
+)
 from tests.contract.client.commands import dray, run_command
 from tests.contract.client.rig import cluster, project_of
 from tests.support.builders import a_container, a_node, a_service, node_id
@@ -94,3 +102,28 @@ async def test_the_plan_measures_a_directory_that_docker_does_not(monkeypatch, i
         await made.first.environment.store.commit(Txn((), (put,)))
         await client.apply_project(replace(project, volumes=(VolumeSpec("data", "shop_data"),)))
         assert f"Disk space: {size}" in (await run_command(made, *PROTECT, "--dry-run"))[1]
+
+
+@pytest.mark.parametrize("is_file", [False, True])
+async def test_a_preview_promises_no_backup_of_a_single_file(is_file):
+    """The node is asked, because no backup has tried the path yet."""
+    container = replace(a_container(), mounts=(Mount(MountKind.BIND, "/srv/db", "/data"),))
+    async with cluster() as made, made.client() as client:
+        await made.register(a_node(1))
+        made.lead()
+        await client.apply_project(project_of(a_service("db", container=container)))
+        await made.write(
+            Put(
+                keys.volume_key("shop", "/srv/db"), encode(VolumePin("shop", "/srv/db", node_id(1)))
+            ),
+            Put(
+                keys.backup_target_key("s3"),
+                encode(BackupTargetRecord("s3", BackupTargetSpec("/b"))),
+            ),
+        )
+        entry = DataEntry("/srv/db", has_content=True, is_file=is_file)
+        made.first.relays.inventories[node_id(1)] = [DataInventory((entry,))]
+        status, _, err = await run_command(
+            made, "cluster", "protect", "--backup-to", "s3", "--dry-run"
+        )
+        assert (status, "no backup: it is a single file" in err) == (int(is_file), is_file)

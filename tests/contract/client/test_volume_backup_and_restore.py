@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.access.identity import IdentityKind
+from dray.cli.views.backups import describe_policies
 from dray.cli.workflows.storage.protection_wait import wait_until_protected
 from dray.client import Write
 from dray.cluster.backup_jobs import (
@@ -20,7 +21,7 @@ from dray.cluster.backup_jobs import (
     StoredSnapshot,
 )
 from dray.cluster.verification import CHECKSUMS_VERIFIED, FAILED_START_KEY
-from dray.errors import DrayError, FailedPrecondition
+from dray.errors import DrayError, FailedPrecondition, PermissionDenied
 from dray.model import (
     BackupPolicy,
     ConstraintOp,
@@ -37,6 +38,7 @@ from dray.restic.failures import Failure, build_error
 from dray.restic.location import LocationKind
 from dray.scheduler.features.volumes.backups import loop
 from dray.scheduler.features.volumes.core.backups import history
+from dray.scheduler.features.volumes.core.backups.catalog import tag_cluster_backup
 from dray.scheduler.features.volumes.core.backups.first import list_unsaved_risks
 from dray.scheduler.features.volumes.core.problems import (
     list_backup_symptoms,
@@ -737,3 +739,29 @@ async def test_backups_are_read_weekly_by_default_and_no_backup_waits_for_that(m
         await wait_until(
             made, lambda state: all(s.verified_backup_id for s in state.backup_statuses.values())
         )
+
+
+async def test_only_an_admin_lists_the_backups_of_the_state():
+    """Those made by hand never expire, so their ids are needed."""
+    async with shop() as (made, root, nodes):
+        await drain(root.back_up_volume("shop", "data"))
+        tags = tag_cluster_backup(made.first.mirror.snapshot.cluster, is_manual=True)
+        nodes.snapshots.append(StoredSnapshot("5a" * 32, 9.0, tags=tags))
+        [backup] = (await root.list_backups("", target="s3")).backups
+        assert (backup.backup_id, backup.is_manual) == ("5a" * 32, True)
+        await made.write(Put(keys.user_key("eve"), encode(User("eve", Role.DEPLOYER, ("*",)))))
+        async with made.client(tls=shown_by(CA, IdentityKind.USER, "eve")) as eve:
+            with pytest.raises(PermissionDenied):
+                await eve.list_backups("", target="s3")
+
+
+async def test_the_next_verification_is_shown_once_there_is_a_backup(monkeypatch):
+    """By default, it is within a week."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop() as (made, root, _):
+        await drain(root.back_up_volume("shop", "data"))
+        await wait_until(made, lambda state: state.backup_statuses[DATA].weekly_since_unix_s)
+        since_s = made.first.mirror.snapshot.backup_statuses[DATA].weekly_since_unix_s
+        volumes = (await root.list_protected_volumes("shop")).volumes
+        assert 0 < volumes[0].next_verification_unix_s - since_s <= WEEK_S
+        assert "Its next verification is due at" in list(describe_policies(volumes, "data"))[1]

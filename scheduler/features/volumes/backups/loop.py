@@ -17,10 +17,10 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.backups.cluster_state import ClusterStateBackups
 from dray.scheduler.features.volumes.backups.operations import BackupOperations, expire_backups
 from dray.scheduler.features.volumes.core.backups.damage import (
-    derive_default_schedule,
     has_damage,
     is_repair_due,
     needs_trial,
+    resolve_verification_schedule,
 )
 from dray.scheduler.features.volumes.core.backups.first import is_first_backup_due
 from dray.scheduler.features.volumes.core.backups.history import RunSlot, is_due, is_slow, may_start
@@ -275,7 +275,9 @@ class BackupLoop:
             return
         for target in snapshot.backup_targets.values():
             name, history = ("cluster backup", target.name), target.cluster_backups
-            if self._is_due(name, target.spec.cluster_schedule, "", history, 0.0):
+            schedule = target.spec.cluster_schedule
+            is_lost = schedule and target.lacks_state and self._is_first_since_repair(name, target)
+            if is_lost or self._is_due(name, schedule, "", history, 0.0):
                 start = partial(self._cluster.back_up, target, _ignore)
                 yield _Run(name, target.name, None, history.succeeded_unix_s, start)
             yield from self._list_repairs(target)
@@ -291,9 +293,16 @@ class BackupLoop:
         images, name = self._operations.images, ("image backup", target.name)
         started_s, now_s = self._started_unix_s.get(name, 0.0), self._clock.unix_s()
         is_recent = abs(now_s - started_s) < IMAGES_INTERVAL_MIN_S
-        if are_images_due(target, now_s) and not (is_recent or images.is_saving(target)):
+        is_lost = target.lacks_images and self._is_first_since_repair(name, target)
+        is_wanted = is_lost or (are_images_due(target, now_s) and not is_recent)
+        if is_wanted and not images.is_saving(target):
             start = partial(images.save, target, _ignore)
             yield _Run(name, target.name, None, started_s, start, is_background=True)
+
+    def _is_first_since_repair(self, name: tuple[str, ...], target: BackupTargetRecord) -> bool:
+        """Return whether a run has not started since a repair; it is then retried as usual."""
+        repaired_s = target.repairs.succeeded_unix_s
+        return self._started_unix_s.get(name, 0.0) < repaired_s <= self._clock.unix_s()
 
     def _list_repairs(self, target: BackupTargetRecord) -> Iterator[_Run]:
         repairs, name, now_s = (
@@ -324,10 +333,9 @@ class BackupLoop:
             last_s = max(history.succeeded_unix_s, history.failed_unix_s)
             yield _Run(name, target.name, node_id, last_s, start, volume)
         name, history = ("verification", volume.display_name), status.verifications
-        schedule, retries_max = policy.verify, 0 if has_damage(status) else VERIFICATION_RETRIES_MAX
-        if not schedule and status.weekly_since_unix_s:
-            schedule = derive_default_schedule(snapshot.cluster.cluster_id, volume, status)
-            since_s = status.weekly_since_unix_s
+        retries_max = 0 if has_damage(status) else VERIFICATION_RETRIES_MAX
+        cluster_id = snapshot.cluster.cluster_id
+        schedule, since_s = resolve_verification_schedule(cluster_id, volume, status)
         if not status.backups.succeeded_unix_s or not self._is_due(
             name, schedule, policy.timezone, history, since_s, retries_max
         ):

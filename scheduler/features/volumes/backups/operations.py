@@ -262,9 +262,10 @@ class BackupOperations:
     async def list_project_snapshots(
         self, target: BackupTargetRecord, project: str, nodes: Sequence[NodeRecord]
     ) -> list[StoredSnapshot]:
-        """Return a project's snapshots, oldest first, as the first of some nodes reads them."""
+        """Return a project's snapshots, oldest first; without a project, the cluster's state's."""
         job = await self.repositories.prepare_job(target)
-        return (await self.repositories.list_snapshots(nodes, job, format_tags(project=project)))[1]
+        tags = format_tags(project=project) if project else format_tags(kind=SnapshotKind.CLUSTER)
+        return (await self.repositories.list_snapshots(nodes, job, tags))[1]
 
     def describe_saved(self, saved: SavedSnapshot, target: BackupTargetRecord) -> SavedBackup:
         """Return a node's new snapshot as users see it."""

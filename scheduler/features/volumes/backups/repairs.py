@@ -22,10 +22,12 @@ from dray.scheduler.features.volumes.backups.repositories import Activity, OnPro
 from dray.scheduler.features.volumes.backups.results import ResultStore
 from dray.scheduler.features.volumes.core.backups.damage import (
     advise_on_blocked_prune,
+    find_lost_kinds,
     has_damage,
     is_repair_due,
     list_affected_volumes,
 )
+from dray.scheduler.features.volumes.core.backups.images import format_image_filter
 from dray.scheduler.features.volumes.core.backups.status import find_status
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
 from dray.scheduler.state.environment import SchedulerEnvironment
@@ -164,8 +166,12 @@ class Repairs:
                 await self._results.record_verification(volume, url, error)
         if repair.only_lists:
             await self._results.record_damaged_backups(target, damaged_ids)
-        else:
-            await self._results.record_repair(target, environment.clock.unix_s(), damaged_ids)
+            return
+        if damaged_ids:
+            tags = format_image_filter(environment.mirror.snapshot.cluster.cluster_id)
+            backups += (await repositories.list_snapshots([node], job, tags))[1]
+        lost = find_lost_kinds(backups, set(damaged_ids))
+        await self._results.record_repair(target, environment.clock.unix_s(), damaged_ids, lost)
 
     def _reload(self, target: BackupTargetRecord) -> BackupTargetRecord:
         current = self._environment.mirror.snapshot.backup_targets.get(target.name, target)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
 from dray.cluster.backup_sizes import describe_shrinkage
-from dray.cluster.backup_tags import parse_tags
+from dray.cluster.backup_tags import SnapshotKind, parse_tags
 from dray.errors import DrayError
 from dray.model import EventKind, EventLevel
 from dray.restic.failures import Failure, has_failure
@@ -120,9 +120,17 @@ class ResultStore:
         await self._update_target(target, change)
 
     async def record_repair(
-        self, target: BackupTargetRecord, outcome: Outcome, damaged_ids: Sequence[str] = ()
+        self,
+        target: BackupTargetRecord,
+        outcome: Outcome,
+        damaged_ids: Sequence[str] = (),
+        lost_kinds: Collection[str] = (),
     ) -> None:
-        """Store the result of a repair, with the backups that lack data after a successful one."""
+        """Store the result of a repair, with the backups that lack data after a successful one.
+
+        Args:
+            lost_kinds: The kinds of snapshots that have to be saved again.
+        """
 
         def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
             history, events = self._advance(old.repairs, outcome, "", "repair")
@@ -132,6 +140,11 @@ class ResultStore:
             ids = tuple(damaged_ids)[-DAMAGED_IDS_MAX:]
             text = f"it is repaired; backups that lack data: {len(ids)}"
             event = EventDraft(EventKind.CLUSTER, EventLevel.INFO, "", text, "target repaired")
+            new = replace(
+                new,
+                lacks_state=SnapshotKind.CLUSTER in lost_kinds,
+                lacks_images=SnapshotKind.IMAGE in lost_kinds,
+            )
             return replace(new, damage="", repair_delay_s=0.0, damaged_backup_ids=ids), [event]
 
         await self._update_target(target, change)
@@ -163,7 +176,8 @@ class ResultStore:
 
         def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
             history, events = self._advance(old.cluster_backups, outcome, "", "cluster backup")
-            return replace(old, cluster_backups=history), events
+            lacks_state = old.lacks_state and not _makes_up_for_loss(target, old, outcome)
+            return replace(old, cluster_backups=history, lacks_state=lacks_state), events
 
         await self._update_target(target, change)
 
@@ -172,7 +186,8 @@ class ResultStore:
 
         def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
             history, events = self._advance(old.image_backups, outcome, "", "image backup")
-            return replace(old, image_backups=history), events
+            lacks_images = old.lacks_images and not _makes_up_for_loss(target, old, outcome)
+            return replace(old, image_backups=history, lacks_images=lacks_images), events
 
         await self._update_target(target, change)
 
@@ -262,3 +277,11 @@ class ResultStore:
                     return
                 await environment.clock.sleep(_RETRY_INTERVAL_S)
             environment.log.warning("backup result not stored", error=problem)
+
+
+def _makes_up_for_loss(
+    at_start: BackupTargetRecord, at_end: BackupTargetRecord, outcome: Outcome
+) -> bool:
+    """Return whether a run has succeeded, and began after its target's last repair."""
+    is_after_repair = at_start.repairs.succeeded_unix_s == at_end.repairs.succeeded_unix_s
+    return is_after_repair and not isinstance(outcome, DrayError)

@@ -12,7 +12,7 @@ from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.errors import DrayError
 from dray.model import ONLY_BY_HAND
 from dray.names import NodeId
-from dray.scheduler.features.volumes.core.backups.damage import has_damage
+from dray.scheduler.features.volumes.core.backups.damage import describe_damage, has_damage
 from dray.scheduler.features.volumes.core.backups.history import is_overdue
 from dray.scheduler.features.volumes.core.backups.status import (
     describe_protected_volumes,
@@ -37,7 +37,6 @@ from dray.scheduler.state.core.ingress.status import format_time
 from dray.scheduler.state.core.symptoms import ProblemKey, Symptom, suggest
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.views import Problem
 
 BACKUP_GRACE_S: Final = 120.0  # the first retry comes after a minute
@@ -61,7 +60,7 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
         delay = _describe_delay(target.spec.cluster_schedule, "", last_unix_s, now_unix_s)
         for topic, text, cause in (
             ("cluster backup", "the cluster's backup failed", history.problem or delay),
-            ("damage", "it is damaged", _describe_damage(target)),
+            ("damage", "it is damaged", describe_damage(target)),
             ("image backup", "images were not saved", target.image_backups.problem),
             ("expiry", "old backups were not removed", target.expiries.problem),
         ):
@@ -81,12 +80,6 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
             first = replace(first, problem=replace(first.problem, next_step=step, actions=actions))
             others = [replace(other, shown_below=first.key) for other in others]
         yield from (first, *others)
-
-
-def _describe_damage(target: BackupTargetRecord) -> str:
-    problem = target.repairs.problem
-    repair = f"its repair has failed: {problem}" if problem else "dray repairs it"
-    return target.damage and f"{target.damage}; {repair}"
 
 
 def _group_by_project(symptoms: Iterable[Symptom]) -> Iterable[list[Symptom]]:

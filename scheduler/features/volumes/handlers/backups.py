@@ -85,8 +85,9 @@ class VolumeBackupHandlers(VolumeHandlers):
 
     @Rpc("ListBackups", Right.DEPLOY, Routing.LEADER)
     async def list_backups(self, request: cluster_pb2.ListBackupsRequest, emit: Emit) -> None:
-        """List the backups of a volume, or of all volumes of a project."""
-        snapshot, project = self._states.current().snapshot, check_project_name(request.project)
+        """List the backups of a volume, of all volumes of a project, or of the cluster's state."""
+        snapshot = self._states.current().snapshot
+        project = request.project and check_project_name(request.project)
         volume = self._find_volume(request, project, request.volume) if request.volume else None
         policies = [volume.policy] if volume else list_backup_policies(snapshot, project)
         names = [request.target] if request.target else sorted({item.target for item in policies})

@@ -12,6 +12,7 @@ from dray.cluster.backup_tags import SnapshotKind, parse_tags
 from dray.errors import DrayError
 from dray.restic.failures import DAMAGE_TEXT
 from dray.scheduler.features.volumes.core.backups.history import PROBLEM_CHARS_MAX
+from dray.scheduler.features.volumes.core.backups.images import read_image
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
@@ -33,6 +34,15 @@ def derive_default_schedule(cluster_id: str, volume: PolicyVolume, status: Backu
     hours, minute = divmod(int.from_bytes(digest) % _MINUTES_PER_WEEK, 60)
     is_open = status.verifications.failures and status.is_read_failure and not has_damage(status)
     return f"{minute} {hours % 24} * * {'*' if is_open else hours // 24}"
+
+
+def resolve_verification_schedule(
+    cluster_id: str, volume: PolicyVolume, status: BackupStatus
+) -> tuple[str, float]:
+    """Return the schedule of a volume's verifications, and since when it applies."""
+    if volume.policy.verify or not status.weekly_since_unix_s:
+        return volume.policy.verify, status.since_unix_s
+    return derive_default_schedule(cluster_id, volume, status), status.weekly_since_unix_s
 
 
 def has_damage(status: BackupStatus | None) -> bool:
@@ -65,7 +75,7 @@ def mark_damaged(target: BackupTargetRecord, problem: str, backup_id: str) -> Ba
 def advise_on_blocked_prune(target: BackupTargetRecord) -> str:
     """Return what to do when restic frees no space because backups lack data.
 
-    It names them, since no command lists those of the cluster's state or of images.
+    It names them, since no command lists those of images.
     """
     if not target.damaged_backup_ids:
         return "no space is freed while a backup lacks data; see `restic check`"
@@ -74,6 +84,20 @@ def advise_on_blocked_prune(target: BackupTargetRecord) -> str:
         "no space is freed while a backup lacks data; save what you need from those, then run "
         f"`dray backup-target rm-backup {target.name} {ids}`"
     )
+
+
+def describe_damage(target: BackupTargetRecord) -> str:
+    """Return a target's damage and what is done about it; empty: it has none."""
+    if target.damage:
+        problem = target.repairs.problem
+        repair = f"its repair has failed: {problem}" if problem else "dray repairs it"
+        return f"{target.damage}; {repair}"
+    if target.lacks_state:
+        step = "dray saves it again"
+        if not target.spec.cluster_schedule:
+            step = f"run `dray backup-target save-state {target.name}`"
+        return f"the newest backup of the cluster's state has lost data; {step}"
+    return "an image has lost data; dray saves it again" if target.lacks_images else ""
 
 
 def is_repair_due(target: BackupTargetRecord, now_unix_s: float) -> bool:
@@ -86,6 +110,15 @@ def choose_repair_delay_s(target: BackupTargetRecord, error: DrayError) -> float
     """Return how long a repair waits after it has failed again."""
     delay_s = max(4 * target.repair_delay_s, REPAIR_DELAY_MIN_S)
     return min(delay_s, REPAIR_DELAY_MAX_S) if error.retryable else REPAIR_DELAY_MAX_S
+
+
+def find_lost_kinds(snapshots: Iterable[StoredSnapshot], damaged_ids: Collection[str]) -> set[str]:
+    """Return the kinds whose newest snapshot is damaged, that of each image counting separately."""
+    newest = {
+        (parse_tags(item.tags).get("kind", ""), read_image(item)): item.snapshot_id
+        for item in snapshots
+    }
+    return {kind for (kind, _), snapshot_id in newest.items() if snapshot_id in damaged_ids}
 
 
 def list_affected_volumes(

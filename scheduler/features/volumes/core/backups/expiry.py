@@ -155,7 +155,7 @@ def select_removed(
     """
     if not 1 <= len(backup_ids) <= REMOVED_IDS_MAX:
         raise InvalidRequest(f"name 1 to {REMOVED_IDS_MAX} backups")
-    hint = "`dray volume list-backups PROJECT` lists the ids"
+    hint = "`dray volume list-backups PROJECT` and `dray backup-target ls NAME` list the ids"
     named = []
     for backup_id in backup_ids:
         if not re.fullmatch(SNAPSHOT_ID_PATTERN, backup_id):

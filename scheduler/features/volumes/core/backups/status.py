@@ -6,9 +6,16 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.data.backups import normalize_volume
-from dray.model import EventKind, EventLevel, ProjectSpec
+from dray.errors import DrayError
+from dray.model import ONLY_BY_HAND, EventKind, EventLevel, ProjectSpec
+from dray.scheduler.features.volumes.core.backups.damage import (
+    describe_damage,
+    resolve_verification_schedule,
+)
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
+from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations, pinned_node_name
 from dray.scheduler.planning.reconcile.data.protection import (
     list_backup_policies,
@@ -54,9 +61,25 @@ def describe_protected_volumes(
                 verifications=status.verifications,
                 warning=status.shrinkage or status.warning,
                 is_suspect=bool(status.shrinkage),
+                next_verification_unix_s=_find_next_verification(snapshot, volume, status),
             )
         else:
             yield view
+
+
+def _find_next_verification(
+    snapshot: Snapshot, volume: PolicyVolume, status: BackupStatus
+) -> float:
+    text, since_s = resolve_verification_schedule(snapshot.cluster.cluster_id, volume, status)
+    if text in ("", ONLY_BY_HAND) or not status.backups.succeeded_unix_s:
+        return 0.0
+    try:
+        schedule = Schedule.parse(expand_shorthand(text), volume.policy.timezone)
+    except DrayError:  # this manager lacks the time zone
+        return 0.0
+    history = status.verifications
+    last_s = max(since_s, history.succeeded_unix_s, history.failed_unix_s)
+    return schedule.next_time_after(last_s) or 0.0
 
 
 def describe_unprotected_data(
@@ -81,7 +104,8 @@ def describe_targets(snapshot: Snapshot) -> Iterator[BackupTarget]:
     """Yield the backup targets by name."""
     counts = Counter(volume.policy.target for volume in list_policy_volumes(snapshot))
     for name, target in sorted(snapshot.backup_targets.items()):
-        problem = "; ".join(filter(None, (target.image_backups.problem, target.expiries.problem)))
+        problems = (describe_damage(target), target.image_backups.problem, target.expiries.problem)
+        problem = "; ".join(filter(None, problems))
         yield BackupTarget(name, target.spec, counts[name], target.cluster_backups, problem)
 
 

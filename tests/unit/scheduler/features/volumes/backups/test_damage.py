@@ -90,3 +90,20 @@ def test_a_cut_download_from_a_bucket_is_no_damage():
     line = "Load(<data/1a>, 9, 0) returned error, retrying after 1s: unexpected EOF"
     for kind, failure in (("s3", Failure.UNREACHABLE), ("directory", Failure.DAMAGED)):
         assert has_failure(build_error(Failure.DAMAGED, line, "x", LocationKind(kind)), failure)
+
+
+@pytest.mark.parametrize(
+    "cause",
+    [
+        "Stat: Bucket name cannot be shorter than 3 characters",
+        "Stat: Bucket name contains invalid characters",
+        'Get "https://s3/b/?location=": http: server gave HTTP response to HTTPS client',
+    ],
+)
+def test_restic_does_not_retry_a_request_that_can_never_work(cause):
+    """It is no outage either."""
+    output = Output()
+    line = f"Stat(<config/0000000000>) returned error, retrying after 1s: {cause}"
+    output.add_line(line, 0.0, is_error=True)
+    assert output.abort == (Failure.BAD_REQUEST, line)
+    assert not build_error(*output.abort, "s3://b", LocationKind.S3).retryable
