@@ -62,6 +62,8 @@ class Shop:
         if job.verify and (error := self.read_errors.get(job.verify.sources[0].snapshot_id)):
             raise error
         if job.load_image:
+            if error := self.read_errors.get(job.load_image.snapshot_id):
+                raise error
             self.images[node].add(job.load_image.name)
         yield FakeRelay(reports, request)
 
@@ -263,3 +265,17 @@ async def test_what_a_repair_has_left_damaged_is_saved_at_once_and_is_a_problem_
         shop.broken = set()
         assert (await shop.save()).count(NEW) == 2
         assert list_damage() == []
+
+
+async def test_a_damaged_image_that_no_node_has_stays_a_problem_and_asks_for_a_build():
+    """A repair cannot bring it back."""
+    async with deployed() as shop:
+        await shop.save()
+        shop.images[node_id(2)], shop.damaged_ids = set(), (NEW,)
+        shop.read_errors = {NEW: build_error(Failure.DAMAGED, "x", "s3://b", LocationKind.S3)}
+        with pytest.raises(Unavailable, match="is damaged, so build and deploy it again"):
+            await shop.fetch(shop.state.services[WEB])
+        await shop.backups.repairs.repair(shop.state.backup_targets["s3"], lambda _: None)
+        with pytest.raises(FailedPrecondition, match="shop/web is on no ready node"):
+            await shop.save()
+        assert shop.state.backup_targets["s3"].lacks_images

@@ -201,9 +201,12 @@ class ImageBackups:
                 )
                 # Tenants read this, and restic's messages have the target's location.
                 kind = ResourceExhausted if isinstance(error, ResourceExhausted) else Unavailable
+                cause = "the leader's log has the cause"
+                if has_failure(error, Failure.DAMAGED):
+                    cause = "the saved image is damaged, so build and deploy it again"
                 failure = failure or kind(
                     f"no node has it, and {node.name} cannot load it from backup target "
-                    f"{target.name}; the leader's log has the cause"
+                    f"{target.name}; {cause}"
                 )
         if failure is not None:
             raise failure
