@@ -65,8 +65,8 @@ class BackupTarget:
         spec: The target's location. None: the caller may not see that.
         volume_count: Volumes that are backed up to it.
         cluster_backups: The backups of the cluster's state.
-        problem: Its damage, and why images could not be saved or old backups removed; empty: none
-            of these.
+        problem: The target's damage, and why images were not saved or old backups not removed;
+            empty: none.
     """
 
     name: str

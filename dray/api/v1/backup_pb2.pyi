@@ -216,7 +216,7 @@ class BackupTarget(_message.Message):
     volume_count: _builtins.int
     """Volumes that are backed up to it."""
     problem: _builtins.str
-    """Its damage, and why images could not be saved or old backups removed; empty: none of these."""
+    """The target's damage, and why images were not saved or old backups not removed; empty: none."""
     @_builtins.property
     def spec(self) -> Global___BackupTargetSpec:
         """The target's location. Absent: the caller may not see that."""
