@@ -145,12 +145,16 @@ class TaskImageProvider:
     async def _create_from_plain_tag(
         self, work: AttemptSpec, request: ContainerRequest
     ) -> CreateResult | Refused | None:
-        """Use a kept image by the file's tag, which `docker ps` then shows; None: it has moved."""
+        """Use a kept image by the file's tag, which `docker ps` then shows; None: by its name."""
         kept = request.spec.image.reference
         if not is_imported(kept) or work.spec_entry.has_project_image:
             return None
         tag, inspect = strip_content_tag(kept), self._runtime.inspect_image
-        image_id = (await inspect(ImageLookup(kept))).image_id
+        image = await inspect(ImageLookup(kept))
+        # In containerd's store, where an id is a digest, a prune leaves only the container's name
+        # for the image. Were that the tag, the next build would delete the image.
+        if (image_id := image.image_id) in image.digests:
+            return None
         if not image_id or (await inspect(ImageLookup(tag))).image_id != image_id:
             return None
         created = await self._runtime.create(_with_image_name(request, tag))

@@ -130,10 +130,10 @@ def test_a_rollback_returns_to_the_image_from_before_a_docker_build(
         EtcdCluster(1, tmp_path, hosts=lab.hosts) as etcd,
         cluster_on(lab, etcd, lab.hosts, lab.hosts) as cluster,
     ):
-        check_rollbacks(cluster, tmp_path)
+        check_rollbacks(cluster, tmp_path, store)
 
 
-def check_rollbacks(cluster: Cluster, tmp_path: Path) -> None:
+def check_rollbacks(cluster: Cluster, tmp_path: Path, store: str) -> None:
     """Deploy several builds of one tag, and return to earlier ones."""
     host, file = cluster.lab.host(1), tmp_path / "compose.yaml"
     file.write_text(REBUILT)
@@ -151,7 +151,8 @@ def check_rollbacks(cluster: Cluster, tmp_path: Path) -> None:
 
     assert (deploy("one"), deploy("two"), read_words()) == (0, 0, ["two", "two"])
     (container,) = host.containers("dray.project=shop", "dray.service=web")
-    assert container.attrs["Config"]["Image"] == "rebuilt:1"
+    tag, _, content = container.attrs["Config"]["Image"].partition("-compose-dray-")
+    assert (tag, bool(content)) == ("rebuilt:1", store == "containerd")
     cluster.dray("revert", "-p", "shop")
     assert read_words() == ["one", "one"]
     cluster.dray("compose", "-f", str(file), "up", "-d", on=host)  # the tag still names "two"

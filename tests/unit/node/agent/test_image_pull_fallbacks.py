@@ -41,7 +41,7 @@ from dray.node.runtime.interface import (
     Refused,
     RegistryCredentials,
 )
-from dray.views import ImageLookup, ImageQuery
+from dray.views import ImageInfo, ImageLookup, ImageQuery
 from tests.support.clusters.node_agent import Contents, Rig, a_task, an_entry
 from tests.support.fakes.engine import FakeEngine, image_digest
 from tests.support.fakes.runtime import FakeRuntime
@@ -191,6 +191,23 @@ async def test_an_image_that_has_lost_both_names_is_found_and_exported(name_afte
         ids = {info.index: info.image_id async for info in infos}
     assert (ids, listed.call_count) == ({0: image_digest("db:previous"), 1: ""}, 1)
     assert [piece async for piece in export_image(runtime, kept)]
+
+
+@pytest.mark.parametrize("has_containerd", [False, True])
+async def test_a_container_has_drays_name_where_a_prune_keeps_only_that(tmp_path, has_containerd):
+    """If containerd's store kept the tag instead, the next build would delete the image."""
+    image_id = image_digest("db:1")
+    kept = imported_reference("db:1", image_id)
+    runtime, work = a_runtime("db:1", kept), a_work(PullPolicy.MISSING, kept)
+    info = ImageInfo(image_id=image_id, digests=(image_id,) if has_containerd else ())
+    runtime.inspect_image = mock.AsyncMock(return_value=info)
+    runtime.create = mock.AsyncMock(wraps=runtime.create)
+    images = TaskImageProvider(runtime, ContentFileStore(Contents(), tmp_path, tmp_path), None)
+    request = build_container_request(work, ContainerNetwork("none"), mounts=(), shared={})
+    assert isinstance(await images.create_container(work, request), CreateResult)
+    assert runtime.create.call_args.args[0].spec.image.reference == (
+        kept if has_containerd else "db:1"
+    )
 
 
 async def test_a_missing_built_image_is_reported_as_built_by_dray_up_not_as_pull_error(
