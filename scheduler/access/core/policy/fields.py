@@ -113,13 +113,14 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     ),
     model.BackupPolicy: _classify(
         # `enforcement` checks the service that runs the hooks and the health check.
-        "target schedule timezone keep verify pause_s service before after hook_timeout_s",
+        "target schedule timezone keep keep_tiers verify pause_s service before after hook_timeout_s",
         volume=_Rule(
             "source",
             lambda _, policy, __: [Forbidden("a backup of a bind mount")] if policy.is_bind else [],
         ),
         is_consistent=_Rule("consistent", lambda *_: [Forbidden("consistent: false")]),
     ),
+    model.Retention: _classify("last within_s hourly daily weekly monthly yearly"),
     model.NetworkSpec: _classify(
         "key name external internal attachable ipam_pools enable_ipv4 enable_ipv6 shared_with",
         driver=_require_each("driver", "network_driver", "bridge|overlay"),

@@ -38,11 +38,12 @@ def mounting(**options):
     ],
 )
 def test_placement_backups_and_replication_agree_on_a_volume(fields, kind, is_pinned):
-    """Exactly the managed kinds can be backed up and replicated."""
+    """Exactly the managed kinds can be replicated; a bound directory can be backed up too."""
     volume = VolumeSpec("data", "shop_data", **fields)
     assert classify_mount(Mount(MountKind.VOLUME, "data", "/data"), volume) is kind
     assert kind.pins_service == is_pinned
-    assert (find_source_problem("data", volume) is None) == kind.is_managed
+    can_be_backed_up = kind.is_managed or kind is DataKind.BOUND_VOLUME
+    assert (find_source_problem("data", volume) is None) == can_be_backed_up
     assert (find_replication_obstacle(volume) is None) == kind.is_managed
 
 

@@ -409,6 +409,11 @@ _HOOK_VALUES: Final = {
 _HOOKS: Final = {"before": {"command": ["a"]}, "after": {"command": ["a"]}}
 # key below `backup`: what is added to a policy with both hooks
 _BACKUP: Final[dict[str, dict[str, Any]]] = {
+    ".keep.within": {"keep": {"within": "3h"}},
+    **{
+        f".keep.{tier}": {"keep": {tier: 3}}
+        for tier in ("last", "hourly", "daily", "weekly", "monthly", "yearly")
+    },
     **{
         f".{key}": {key: value}
         for key, value in {
