@@ -239,7 +239,9 @@ def _add_backup(policy: BackupPolicy, services: _Config, volumes: _Config) -> No
         if mount["type"] == "bind" and mount.get("source") == policy.volume
     ]
     for owner in owners:
-        backup = {"to": policy.target} | _export_fields(policy, "volume", "target")
+        backup = {"to": policy.target} | _export_fields(policy, "volume", "target", "keep_tiers")
+        if tiers := policy.keep_tiers:
+            backup["keep"] = tiers.last if tiers.is_count else _export_fields(tiers)
         owner.setdefault("x-dray", {})["backup"] = False if policy.is_opt_out else backup
 
 

@@ -113,7 +113,8 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     ),
     model.BackupPolicy: _classify(
         # `enforcement` checks the service that runs the hooks and the health check.
-        "target schedule timezone keep keep_tiers verify pause_s service before after hook_timeout_s",
+        "target schedule timezone keep keep_tiers verify pause_s service before after"
+        " hook_timeout_s",
         volume=_Rule(
             "source",
             lambda _, policy, __: [Forbidden("a backup of a bind mount")] if policy.is_bind else [],
