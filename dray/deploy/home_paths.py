@@ -1,6 +1,6 @@
 """Finds the mounts and configs from the deployer's home directory, outside the checkout.
 
-Under Compose, `~/.ssh:/root/.ssh:ro` lends the keys to a container on the same computer. To send
+Under Compose, a mount of `~/.ssh` lends the keys to a container on the same computer. To send
 them to a cluster is something else, and each colleague who deploys would send their own.
 """
 
