@@ -18,7 +18,6 @@ from dray.views import BackupSelection, BackUpVolumeResponse, RestoreVolumeRespo
 
 # They end the stream, for example when the user is removed, but not the operation.
 _STREAM_ERROR_CODES: Final = (
-    ErrorCode.CANCELLED,
     ErrorCode.UNAUTHENTICATED,
     ErrorCode.PERMISSION_DENIED,
 )

@@ -485,7 +485,8 @@ def to_dray_error(failure: grpc.aio.AioRpcError, host: HostPort) -> DrayError:
     """Convert a gRPC failure to a `DrayError` that names the scheduler."""
     detail = _error_detail(failure)
     error = error_from_proto(failure.code().value[0], failure.details() or "", detail)
-    if detail is None and error.code is ErrorCode.UNAVAILABLE:
+    # A scheduler that stops cancels the calls that are still open.
+    if detail is None and error.code in (ErrorCode.UNAVAILABLE, ErrorCode.CANCELLED):
         return Unavailable(f"{host}: {error.message}", context={"scheduler": str(host)})
     if detail is None and error.code is ErrorCode.DEADLINE_EXCEEDED:
         return _timeout_error(host)

@@ -17,7 +17,7 @@ from dray.api.v1 import backup_pb2, cluster_pb2, directories_pb2, spec_pb2
 from dray.client.streams import StreamCalls
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import from_proto, to_proto
-from dray.errors import DrayError, ErrorCode
+from dray.errors import DrayError
 from dray.model import SlotKey
 
 if TYPE_CHECKING:
@@ -352,8 +352,7 @@ class VolumeCalls(StreamCalls, UnaryCalls):
                         yield reply
             except DrayError as error:
                 failures += 1
-                is_broken = error.retryable or error.code is ErrorCode.CANCELLED
-                if is_dry_run or not (is_broken and has_begun):
+                if is_dry_run or not (error.retryable and has_begun):
                     raise
                 if not has_id or failures > _RESUME_ATTEMPTS_MAX:
                     error.hint = "the cluster continues the operation; see `dray volume ls`"

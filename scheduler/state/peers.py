@@ -200,6 +200,7 @@ def _error_from_leader(failure: grpc.aio.AioRpcError) -> DrayError:
     if detail is None and code in (
         grpc.StatusCode.UNAVAILABLE,
         grpc.StatusCode.DEADLINE_EXCEEDED,
+        grpc.StatusCode.CANCELLED,  # by a leader that stops
     ):
         return Unavailable(f"the leader does not respond: {error.message}", hint="try again")
     if detail is None and code is grpc.StatusCode.UNIMPLEMENTED:

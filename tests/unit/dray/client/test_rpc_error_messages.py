@@ -32,6 +32,7 @@ def failure(code: grpc.StatusCode, text: str, detail: bytes | None = None) -> Ai
     ("code", "kind", "retryable"),
     [
         (grpc.StatusCode.UNAVAILABLE, Unavailable, True),
+        (grpc.StatusCode.CANCELLED, Unavailable, True),
         (grpc.StatusCode.DEADLINE_EXCEEDED, DeadlineExceeded, True),
         (grpc.StatusCode.UNKNOWN, InternalError, False),
         (grpc.StatusCode.UNIMPLEMENTED, Unimplemented, False),
