@@ -29,7 +29,7 @@ def damage(monkeypatch):
 
         return fail_or_call
 
-    for name in ("stat", "listdir", "scandir"):
+    for name in ("stat", "lstat", "listdir", "scandir"):
         monkeypatch.setattr(os, name, wrap(getattr(os, name)))
     return lambda path: damaged.append(str(path))
 
