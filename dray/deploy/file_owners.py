@@ -105,6 +105,10 @@ def apply_file_access(
             if file and previous and _may_lock_out(mount, settled, previous, container.user):
                 accident = replace(file, is_chosen=False)
                 settled = _settle(mount, accident, previous, container.user, has_mode)
+            # Secrets are read, not run, so an execute bit alone is no reason for a new container.
+            is_secret_of_file = section == "secrets" and not has_mode
+            if previous and is_secret_of_file and not (settled.mode ^ previous.mode) & _READ_BITS:
+                settled = replace(settled, mode=previous.mode)
             if file and (text := _describe(settled, file, previous, container.user, has_mode)):
                 path = f"services.{service.name}.{section}.{mount.source}"
                 notices.append(Notice(NoticeKind.FILE_ACCESS, path, f"{path} {text}", "", False))

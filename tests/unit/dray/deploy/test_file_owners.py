@@ -50,13 +50,23 @@ def test_on_the_server_a_file_keeps_its_owner_and_mode():
     assert deploy(FileAccess(0o644, 5, 6, is_chosen=True), PRIVATE)[0] == ("5", "6", 0o444)
 
 
-def test_after_an_upgrade_only_a_private_or_executable_file_changes():
+def test_after_an_upgrade_only_a_private_secret_changes():
     """Earlier releases have mounted every file with 0444."""
     for file in (CI, GIT, FileAccess(0o664, 5, 5, is_chosen=True)):
         assert deploy(file, OPEN) == (OPEN, "")
     assert deploy(CI) == (OPEN, "")
     assert deploy(SERVER, OPEN, user="70") == (PRIVATE, "")
-    assert deploy(FileAccess(0o555), OPEN)[0][2] == 0o555
+    assert deploy(FileAccess(0o755, is_chosen=True), OPEN) == (OPEN, "")
+    assert deploy(FileAccess(0o755))[0][2] == 0o555
+
+
+def test_a_deployed_config_becomes_executable_with_its_file():
+    """It may be a script."""
+    container = ContainerSpec(ImageOptions("db"), configs=(FileMount("run", "/run.sh"),))
+    project = ProjectSpec("shop", (a_service("db", container=container),))
+    config = {"services": {"db": {}}, "configs": {"run": {"file": "/run.sh"}}}
+    changed, _ = apply_file_access(project, config, project, lambda _: FileAccess(0o755))
+    assert changed.services[0].task.container.configs[0].mode == 0o555
 
 
 @pytest.mark.parametrize("user", ["", "0", "33", "postgres"])
