@@ -47,6 +47,7 @@ from dray.scheduler.features.containers.feature import CONTAINERS
 from dray.scheduler.features.controls.feature import CONTROLS
 from dray.scheduler.features.credentials.feature import CREDENTIALS
 from dray.scheduler.features.directories.feature import DIRECTORIES
+from dray.scheduler.features.history.feature import HISTORY
 from dray.scheduler.features.images.feature import IMAGES
 from dray.scheduler.features.ingress.feature import INGRESS
 from dray.scheduler.features.monitoring.feature import MonitoringService
@@ -126,6 +127,7 @@ FEATURES: Final = (
     AUTOSCALING,
     REBALANCING,
     USAGE,
+    HISTORY,
     RISKS,
     PROTECTION,
     ALERTS,

@@ -37,6 +37,7 @@ class BlockingCalls(BlockingCore):
     get_config = wrap_call(Client.get_config)
     get_daemon_logs = wrap_call(Client.get_daemon_logs)
     get_ingress = wrap_call(Client.get_ingress)
+    get_metrics = wrap_call(Client.get_metrics)
     get_node = wrap_call(Client.get_node)
     get_project = wrap_call(Client.get_project)
     get_protection = wrap_call(Client.get_protection)

@@ -953,6 +953,31 @@ class Client(
         )
         return await self._call(request, views.GetUsageHistoryResponse)
 
+    async def get_metrics(
+        self,
+        project: str = "",
+        service: str = "",
+        *,
+        route: str = "",
+        node: str = "",
+        since_unix_s: float = 0.0,
+        until_unix_s: float = 0.0,
+        points_max: int = 0,
+        with_parts: bool = False,
+    ) -> views.GetMetricsResponse:
+        """Return the recorded metrics of a project, service, route or node, with their marks."""
+        request = cluster_pb2.GetMetricsRequest(
+            project=project,
+            service=service,
+            route=route,
+            node=node,
+            since_unix_s=since_unix_s,
+            until_unix_s=until_unix_s,
+            points_max=points_max,
+            with_parts=with_parts,
+        )
+        return await self._call(request, views.GetMetricsResponse)
+
     async def explain_dns(self, query: views.DnsQuery, node: str = "") -> views.ExplainDnsResponse:
         """Return what a node's DNS answers for a name, and why; empty: any ready node."""
         request = cluster_pb2.ExplainDnsRequest(node=node)

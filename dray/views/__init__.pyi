@@ -161,6 +161,10 @@ from .logs import LogPosition as LogPosition
 from .logs import LogQuery as LogQuery
 from .logs import LogStream as LogStream
 from .logs import StreamLogsResponse as StreamLogsResponse
+from .metrics import GetMetricsResponse as GetMetricsResponse
+from .metrics import Mark as Mark
+from .metrics import MetricHistory as MetricHistory
+from .metrics import MetricSeries as MetricSeries
 from .node_summaries import ListNodesResponse as ListNodesResponse
 from .node_summaries import Node as Node
 from .nodes import GetNodeResponse as GetNodeResponse

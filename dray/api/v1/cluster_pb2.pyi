@@ -9006,6 +9006,248 @@ class GetUsageHistoryResponse(_message.Message):
 Global___GetUsageHistoryResponse: _TypeAlias = GetUsageHistoryResponse  # noqa: Y015
 
 @_typing.final
+class GetMetricsRequest(_message.Message):
+    """python module: dray.views.metrics
+    Defines API messages for the recorded history of usage and requests.
+
+    Asks for the history of a node, a route, a service or a project. Without any of them it asks for
+    the cluster's, which has only parts and marks.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    ROUTE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
+    UNTIL_UNIX_S_FIELD_NUMBER: _builtins.int
+    POINTS_MAX_FIELD_NUMBER: _builtins.int
+    WITH_PARTS_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project; empty: none."""
+    service: _builtins.str
+    """Name of a service of the project; empty: the whole project."""
+    route: _builtins.str
+    """URL of a route of the project, such as "https://shop.example.com/api"; empty: all routes."""
+    node: _builtins.str
+    """A node, by name or id, instead of a project. A removed node is found by its name."""
+    since_unix_s: _builtins.float
+    """Start of the range; 0: an hour before its end."""
+    until_unix_s: _builtins.float
+    """End of the range; 0: now."""
+    points_max: _builtins.int
+    """The most points that a series may have, from 2 to 1,500; 0: 120."""
+    with_parts: _builtins.bool
+    """Also return the parts: the nodes and projects of the cluster, the services of a project, or the
+    routes of a service.
+    """
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        route: _builtins.str = ...,
+        node: _builtins.str = ...,
+        since_unix_s: _builtins.float = ...,
+        until_unix_s: _builtins.float = ...,
+        points_max: _builtins.int = ...,
+        with_parts: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node", "points_max", b"points_max", "project", b"project", "route", b"route", "service", b"service", "since_unix_s", b"since_unix_s", "until_unix_s", b"until_unix_s", "with_parts", b"with_parts"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetMetricsRequest: _TypeAlias = GetMetricsRequest  # noqa: Y015
+
+@_typing.final
+class GetMetricsResponse(_message.Message):
+    """The history of a subject. Point N of every series covers `step_s` from `start_unix_s + N * step_s`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    START_UNIX_S_FIELD_NUMBER: _builtins.int
+    STEP_S_FIELD_NUMBER: _builtins.int
+    POINT_COUNT_FIELD_NUMBER: _builtins.int
+    TOTAL_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
+    MARKS_FIELD_NUMBER: _builtins.int
+    start_unix_s: _builtins.float
+    """Start of the first point: the start of the range, rounded down to a multiple of `step_s`."""
+    step_s: _builtins.float
+    """Seconds that a point covers; a multiple of 60."""
+    point_count: _builtins.int
+    """The number of points of every series."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def total(self) -> Global___MetricHistory:
+        """The subject's own history.
+        python: default=empty
+        """
+
+    @_builtins.property
+    def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___MetricHistory]:
+        """The histories of the subject's parts, if they were requested."""
+
+    @_builtins.property
+    def marks(self) -> _containers.RepeatedCompositeFieldContainer[Global___Mark]:
+        """What happened to the subject in the range, oldest first."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        start_unix_s: _builtins.float = ...,
+        step_s: _builtins.float = ...,
+        point_count: _builtins.int = ...,
+        total: Global___MetricHistory | None = ...,
+        parts: _abc.Iterable[Global___MetricHistory] | None = ...,
+        marks: _abc.Iterable[Global___Mark] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "total", b"total"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "marks", b"marks", "parts", b"parts", "point_count", b"point_count", "start_unix_s", b"start_unix_s", "step_s", b"step_s", "total", b"total"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetMetricsResponse: _TypeAlias = GetMetricsResponse  # noqa: Y015
+
+@_typing.final
+class MetricHistory(_message.Message):
+    """The series of one node, project, service or route."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    ROUTE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    SERIES_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project; empty: the history is of a node or of the cluster."""
+    service: _builtins.str
+    """Name of the service; empty: the history is not of a service or route."""
+    route: _builtins.str
+    """URL of the route; empty: the history is not of a route."""
+    node: _builtins.str
+    """Name of the node; empty: the history is not of a node."""
+    @_builtins.property
+    def series(self) -> _containers.RepeatedCompositeFieldContainer[Global___MetricSeries]:
+        """One series for each metric that has data in the range."""
+
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        route: _builtins.str = ...,
+        node: _builtins.str = ...,
+        series: _abc.Iterable[Global___MetricSeries] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "project", b"project", "route", b"route", "series", b"series", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MetricHistory: _TypeAlias = MetricHistory  # noqa: Y015
+
+@_typing.final
+class MetricSeries(_message.Message):
+    """One metric over time. A point without data, as while a node was down, is -1."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    VALUES_FIELD_NUMBER: _builtins.int
+    PEAKS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The metric: "cpu_millis", "memory_bytes", "disk_bytes" (a node's used space),
+    "disk_io_bytes_per_s", "received_bytes_per_s", "sent_bytes_per_s", "requests_per_s",
+    "errors_per_s" or "p95_s". Later releases may add others.
+    """
+    @_builtins.property
+    def values(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """The average of each point's minutes; for "p95_s", the percentile of all the point's requests."""
+
+    @_builtins.property
+    def peaks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """The value of each point's highest minute."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        values: _abc.Iterable[_builtins.float] | None = ...,
+        peaks: _abc.Iterable[_builtins.float] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "peaks", b"peaks", "values", b"values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MetricSeries: _TypeAlias = MetricSeries  # noqa: Y015
+
+@_typing.final
+class Mark(_message.Message):
+    """Something that happened at a time, and may explain a change of the metrics."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UNIX_S_FIELD_NUMBER: _builtins.int
+    END_UNIX_S_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    IS_FAILURE_FIELD_NUMBER: _builtins.int
+    unix_s: _builtins.float
+    """When it happened or began."""
+    end_unix_s: _builtins.float
+    """When it ended; 0: it has no duration, or has not ended."""
+    kind: _builtins.str
+    """"release", "job", "restart", "backup" or "node". Later releases may add others."""
+    subject: _builtins.str
+    """The object's name, as in events: "shop/web", "node n3"."""
+    message: _builtins.str
+    """What happened, in one sentence."""
+    project: _builtins.str
+    """The project that the mark belongs to; empty: it is about a node."""
+    is_failure: _builtins.bool
+    """Whether the mark is a failure."""
+    def __init__(
+        self,
+        *,
+        unix_s: _builtins.float = ...,
+        end_unix_s: _builtins.float = ...,
+        kind: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        message: _builtins.str = ...,
+        project: _builtins.str = ...,
+        is_failure: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_unix_s", b"end_unix_s", "is_failure", b"is_failure", "kind", b"kind", "message", b"message", "project", b"project", "subject", b"subject", "unix_s", b"unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Mark: _TypeAlias = Mark  # noqa: Y015
+
+@_typing.final
 class ListStorageRequest(_message.Message):
     """python module: dray.views.storage
 

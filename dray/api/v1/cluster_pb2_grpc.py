@@ -395,6 +395,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryResponse.FromString,
                 _registered_method=True)
+        self.GetMetrics = channel.unary_unary(
+                '/dray.api.v1.ClusterService/GetMetrics',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsResponse.FromString,
+                _registered_method=True)
         self.ExplainDns = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ExplainDns',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ExplainDnsRequest.SerializeToString,
@@ -1313,6 +1318,13 @@ class ClusterServiceServicer:
 
     def GetUsageHistory(self, request, context):
         """Returns what a node and the slots on it have used in the last hour.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetMetrics(self, request, context):
+        """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2250,6 +2262,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.GetUsageHistory,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryResponse.SerializeToString,
+            ),
+            'GetMetrics': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetMetrics,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsResponse.SerializeToString,
             ),
             'ExplainDns': grpc.unary_unary_rpc_method_handler(
                     servicer.ExplainDns,
@@ -4602,6 +4619,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/GetUsageHistory',
             dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetMetrics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/GetMetrics',
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsResponse.FromString,
             options,
             channel_credentials,
             insecure,

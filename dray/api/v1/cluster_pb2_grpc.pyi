@@ -209,6 +209,8 @@ class ClusterServiceStub:
     """Streams the progress of a write until its outcome. Resumes from its last position."""
     GetUsageHistory: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetUsageHistoryRequest, _cluster_pb2.GetUsageHistoryResponse]
     """Returns what a node and the slots on it have used in the last hour."""
+    GetMetrics: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetMetricsRequest, _cluster_pb2.GetMetricsResponse]
+    """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile."""
     ExplainDns: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ExplainDnsRequest, _cluster_pb2.ExplainDnsResponse]
     """Says what a node's DNS answers for a name, and why."""
     StreamLogs: _grpc.UnaryStreamMultiCallable[_cluster_pb2.StreamLogsRequest, _cluster_pb2.StreamLogsResponse]
@@ -543,6 +545,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Streams the progress of a write until its outcome. Resumes from its last position."""
     GetUsageHistory: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetUsageHistoryRequest, _cluster_pb2.GetUsageHistoryResponse]  # type: ignore[assignment]
     """Returns what a node and the slots on it have used in the last hour."""
+    GetMetrics: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetMetricsRequest, _cluster_pb2.GetMetricsResponse]  # type: ignore[assignment]
+    """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile."""
     ExplainDns: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ExplainDnsRequest, _cluster_pb2.ExplainDnsResponse]  # type: ignore[assignment]
     """Says what a node's DNS answers for a name, and why."""
     StreamLogs: _aio.UnaryStreamMultiCallable[_cluster_pb2.StreamLogsRequest, _cluster_pb2.StreamLogsResponse]  # type: ignore[assignment]
@@ -1306,6 +1310,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetUsageHistoryResponse, _abc.Awaitable[_cluster_pb2.GetUsageHistoryResponse]]:
         """Returns what a node and the slots on it have used in the last hour."""
+
+    @_abc_1.abstractmethod
+    def GetMetrics(
+        self,
+        request: _cluster_pb2.GetMetricsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.GetMetricsResponse, _abc.Awaitable[_cluster_pb2.GetMetricsResponse]]:
+        """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile."""
 
     @_abc_1.abstractmethod
     def ExplainDns(

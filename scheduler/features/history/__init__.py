@@ -1,0 +1,1 @@
+"""Records eight days of usage and requests, and serves them."""
