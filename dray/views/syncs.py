@@ -46,6 +46,10 @@ class SyncSpec:
         interval_s: Time between two polls, from 1 s to a day; by default 5 s.
         remove_orphans: Remove the services that a fast-forward commit deletes from the files.
         allow_ignored: Deploy although some keys have no effect.
+        previews: Patterns of the branches that get a preview, such as "feature/*"; empty: none
+            does.
+        preview_env_files: The previews' files with variables, relative to the repository's root.
+        previews_max: The most previews at a time, up to 50; by default 10.
     """
 
     url: str
@@ -56,6 +60,9 @@ class SyncSpec:
     interval_s: float = 5.0
     remove_orphans: bool = False
     allow_ignored: bool = False
+    previews: tuple[str, ...] = ()
+    preview_env_files: tuple[str, ...] = ()
+    previews_max: int = 10
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -99,6 +106,8 @@ class Sync:
         drift: How the project differs from `commit`; at most 20.
         warnings: Warnings about the files of `commit`; at most 20.
         revision: Store revision of the sync.
+        preview_of: The project whose sync created this preview; empty: the sync is not a preview.
+        urls: The addresses of a preview's routes, such as "https://login.preview.example.com".
     """
 
     project: str
@@ -112,6 +121,8 @@ class Sync:
     drift: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     revision: int = 0
+    preview_of: str = ""
+    urls: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

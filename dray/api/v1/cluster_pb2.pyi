@@ -4185,6 +4185,9 @@ class SyncSpec(_message.Message):
     INTERVAL_S_FIELD_NUMBER: _builtins.int
     REMOVE_ORPHANS_FIELD_NUMBER: _builtins.int
     ALLOW_IGNORED_FIELD_NUMBER: _builtins.int
+    PREVIEWS_FIELD_NUMBER: _builtins.int
+    PREVIEW_ENV_FILES_FIELD_NUMBER: _builtins.int
+    PREVIEWS_MAX_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     """The repository, without a password."""
     branch: _builtins.str
@@ -4199,6 +4202,10 @@ class SyncSpec(_message.Message):
     """Remove the services that a fast-forward commit deletes from the files."""
     allow_ignored: _builtins.bool
     """Deploy although some keys have no effect."""
+    previews_max: _builtins.int
+    """The most previews at a time, up to 50; by default 10.
+    python: default=10
+    """
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Compose files, relative to the repository's root; empty: the usual names there."""
@@ -4211,6 +4218,14 @@ class SyncSpec(_message.Message):
     def profiles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Active profiles."""
 
+    @_builtins.property
+    def previews(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Patterns of the branches that get a preview, such as "feature/*"; empty: none does."""
+
+    @_builtins.property
+    def preview_env_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The previews' files with variables, relative to the repository's root."""
+
     def __init__(
         self,
         *,
@@ -4222,19 +4237,26 @@ class SyncSpec(_message.Message):
         interval_s: _builtins.float | None = ...,
         remove_orphans: _builtins.bool = ...,
         allow_ignored: _builtins.bool = ...,
+        previews: _abc.Iterable[_builtins.str] | None = ...,
+        preview_env_files: _abc.Iterable[_builtins.str] | None = ...,
+        previews_max: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_branch", b"_branch", "_interval_s", b"_interval_s", "branch", b"branch", "interval_s", b"interval_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_branch", b"_branch", "_interval_s", b"_interval_s", "_previews_max", b"_previews_max", "branch", b"branch", "interval_s", b"interval_s", "previews_max", b"previews_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_branch", b"_branch", "_interval_s", b"_interval_s", "allow_ignored", b"allow_ignored", "branch", b"branch", "env_files", b"env_files", "files", b"files", "interval_s", b"interval_s", "profiles", b"profiles", "remove_orphans", b"remove_orphans", "url", b"url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_branch", b"_branch", "_interval_s", b"_interval_s", "_previews_max", b"_previews_max", "allow_ignored", b"allow_ignored", "branch", b"branch", "env_files", b"env_files", "files", b"files", "interval_s", b"interval_s", "preview_env_files", b"preview_env_files", "previews", b"previews", "previews_max", b"previews_max", "profiles", b"profiles", "remove_orphans", b"remove_orphans", "url", b"url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__branch: _TypeAlias = _typing.Literal["branch"]  # noqa: Y015
     _WhichOneofArgType__branch: _TypeAlias = _typing.Literal["_branch", b"_branch"]  # noqa: Y015
     _WhichOneofReturnType__interval_s: _TypeAlias = _typing.Literal["interval_s"]  # noqa: Y015
     _WhichOneofArgType__interval_s: _TypeAlias = _typing.Literal["_interval_s", b"_interval_s"]  # noqa: Y015
+    _WhichOneofReturnType__previews_max: _TypeAlias = _typing.Literal["previews_max"]  # noqa: Y015
+    _WhichOneofArgType__previews_max: _TypeAlias = _typing.Literal["_previews_max", b"_previews_max"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__branch) -> _WhichOneofReturnType__branch | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__interval_s) -> _WhichOneofReturnType__interval_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__previews_max) -> _WhichOneofReturnType__previews_max | None: ...
 
 Global___SyncSpec: _TypeAlias = SyncSpec  # noqa: Y015
 
@@ -4311,6 +4333,8 @@ class Sync(_message.Message):
     DRIFT_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    PREVIEW_OF_FIELD_NUMBER: _builtins.int
+    URLS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     state: Global___SyncState.ValueType
@@ -4325,6 +4349,8 @@ class Sync(_message.Message):
     """When the sync last applied the project; 0: never."""
     revision: _builtins.int
     """Store revision of the sync."""
+    preview_of: _builtins.str
+    """The project whose sync created this preview; empty: the sync is not a preview."""
     @_builtins.property
     def spec(self) -> Global___SyncSpec:
         """The git branch that the sync follows, and its settings."""
@@ -4341,6 +4367,10 @@ class Sync(_message.Message):
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Warnings about the files of `commit`; at most 20."""
 
+    @_builtins.property
+    def urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The addresses of a preview's routes, such as "https://login.preview.example.com"."""
+
     def __init__(
         self,
         *,
@@ -4355,10 +4385,12 @@ class Sync(_message.Message):
         drift: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         revision: _builtins.int = ...,
+        preview_of: _builtins.str = ...,
+        urls: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "deployed_unix_s", b"deployed_unix_s", "drift", b"drift", "head_commit", b"head_commit", "problems", b"problems", "project", b"project", "revision", b"revision", "spec", b"spec", "state", b"state", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "deployed_unix_s", b"deployed_unix_s", "drift", b"drift", "head_commit", b"head_commit", "preview_of", b"preview_of", "problems", b"problems", "project", b"project", "revision", b"revision", "spec", b"spec", "state", b"state", "urls", b"urls", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,7 +11,7 @@ from dray.convert import from_bytes
 from dray.errors import Unavailable
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import sync_key
+from dray.scheduler.store.core.keys import sync_record_key
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Txn
@@ -37,7 +37,7 @@ async def update_sync(
     Raises:
         DrayError: The store is unavailable, or a fence no longer holds.
     """
-    key = sync_key(sync.project)
+    key = sync_record_key(sync)
     for _ in range(_ATTEMPTS_MAX):
         item = (await environment.store.get(key)).item
         if item is None:

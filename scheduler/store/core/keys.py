@@ -106,6 +106,8 @@ class KeyKind(enum.Enum):
     PROJECT = "projects", 1, records.ProjectRecord, "projects"
     RELEASE = "releases", 2, ReleaseRecord, "releases", _parse_release
     SYNC = "syncs", 1, records.SyncRecord, "syncs"
+    # Not below "syncs": an older leader would deploy a preview without its isolation.
+    PREVIEW = "previews", 1, records.SyncRecord, "syncs"
     TAKEOVER = "takeovers", 1, Takeover, "takeovers"
     TAG_PINS = "tag-pins", 1, TagPinsRecord, "tag_pins", str, attrgetter("all_pins")
     BACKUP_TARGET = "backup-targets", 1, BackupTargetRecord, "backup_targets"
@@ -222,6 +224,16 @@ def release_key(project: str, number: int) -> str:
 def sync_key(project: str) -> str:
     """Return the key of a project's `SyncRecord`."""
     return _build_key(KeyKind.SYNC, (project,))
+
+
+def preview_key(project: str) -> str:
+    """Return the key of a preview's `SyncRecord`."""
+    return _build_key(KeyKind.PREVIEW, (project,))
+
+
+def sync_record_key(sync: records.SyncRecord) -> str:
+    """Return the key of a `SyncRecord`, which may be a preview's."""
+    return preview_key(sync.project) if sync.preview else sync_key(sync.project)
 
 
 def takeover_key(project: str) -> str:

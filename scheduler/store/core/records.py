@@ -25,6 +25,7 @@ from dray.model import (
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
+from dray.scheduler.store.core.preview_records import PreviewBranch, PreviewOrigin
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.views import (
     DeployKey,
@@ -783,6 +784,8 @@ class SyncRecord:
         problem: Why the last run failed; empty: it did not.
         deployment: The last apply, if there was one.
         rolled_back_commits: Commits that are not retried, oldest first; at most 100.
+        preview: Set if another sync created it for a branch.
+        branches: The branches that match `spec.previews`, with or without a preview; at most 500.
     """
 
     project: str
@@ -801,6 +804,8 @@ class SyncRecord:
     problem: str = ""
     deployment: SyncDeployment | None = None
     rolled_back_commits: tuple[str, ...] = ()
+    preview: PreviewOrigin | None = None
+    branches: tuple[PreviewBranch, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -2186,6 +2186,66 @@ class SyncDeployment(_message.Message):
 Global___SyncDeployment: _TypeAlias = SyncDeployment  # noqa: Y015
 
 @_typing.final
+class PreviewOrigin(_message.Message):
+    """What makes a sync a preview."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARENT_FIELD_NUMBER: _builtins.int
+    LABEL_FIELD_NUMBER: _builtins.int
+    IS_REMOVING_FIELD_NUMBER: _builtins.int
+    parent: _builtins.str
+    """The project of the sync that created it."""
+    label: _builtins.str
+    """The branch's name as a DNS label."""
+    is_removing: _builtins.bool
+    """Nothing is deployed any more; the record is deleted after all else."""
+    def __init__(
+        self,
+        *,
+        parent: _builtins.str = ...,
+        label: _builtins.str = ...,
+        is_removing: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_removing", b"is_removing", "label", b"label", "parent", b"parent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PreviewOrigin: _TypeAlias = PreviewOrigin  # noqa: Y015
+
+@_typing.final
+class PreviewBranch(_message.Message):
+    """A branch that may have a preview."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
+    CHANGED_UNIX_S_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Its name."""
+    commit: _builtins.str
+    """Its newest commit."""
+    changed_unix_s: _builtins.float
+    """When that commit was first seen."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        commit: _builtins.str = ...,
+        changed_unix_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_unix_s", b"changed_unix_s", "commit", b"commit", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PreviewBranch: _TypeAlias = PreviewBranch  # noqa: Y015
+
+@_typing.final
 class SyncRecord(_message.Message):
     """A project that follows a git branch."""
 
@@ -2207,6 +2267,8 @@ class SyncRecord(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     DEPLOYMENT_FIELD_NUMBER: _builtins.int
     ROLLED_BACK_COMMITS_FIELD_NUMBER: _builtins.int
+    PREVIEW_FIELD_NUMBER: _builtins.int
+    BRANCHES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     request_id: _builtins.bytes
@@ -2245,6 +2307,14 @@ class SyncRecord(_message.Message):
     def rolled_back_commits(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Commits that are not retried, oldest first; at most 100."""
 
+    @_builtins.property
+    def preview(self) -> Global___PreviewOrigin:
+        """Set if another sync created it for a branch."""
+
+    @_builtins.property
+    def branches(self) -> _containers.RepeatedCompositeFieldContainer[Global___PreviewBranch]:
+        """The branches that match `spec.previews`, with or without a preview; at most 500."""
+
     def __init__(
         self,
         *,
@@ -2264,10 +2334,12 @@ class SyncRecord(_message.Message):
         problem: _builtins.str = ...,
         deployment: Global___SyncDeployment | None = ...,
         rolled_back_commits: _abc.Iterable[_builtins.str] | None = ...,
+        preview: Global___PreviewOrigin | None = ...,
+        branches: _abc.Iterable[Global___PreviewBranch] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["deployment", b"deployment", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["deployment", b"deployment", "preview", b"preview", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "deployment", b"deployment", "finished_run", b"finished_run", "forced_run", b"forced_run", "head_commit", b"head_commit", "is_paused", b"is_paused", "problem", b"problem", "project", b"project", "request_id", b"request_id", "requested_run", b"requested_run", "rolled_back_commits", b"rolled_back_commits", "salt", b"salt", "sealed_by", b"sealed_by", "spec", b"spec", "user", b"user", "user_created_unix_s", b"user_created_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "credentials", b"credentials", "deployment", b"deployment", "finished_run", b"finished_run", "forced_run", b"forced_run", "head_commit", b"head_commit", "is_paused", b"is_paused", "preview", b"preview", "problem", b"problem", "project", b"project", "request_id", b"request_id", "requested_run", b"requested_run", "rolled_back_commits", b"rolled_back_commits", "salt", b"salt", "sealed_by", b"sealed_by", "spec", b"spec", "user", b"user", "user_created_unix_s", b"user_created_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

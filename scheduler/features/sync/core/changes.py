@@ -18,7 +18,7 @@ from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import sync_key
+from dray.scheduler.store.core.keys import sync_key, sync_record_key
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put
@@ -131,7 +131,7 @@ def _find_sync(snapshot: Snapshot, project: str) -> SyncRecord:
 def _draft_write(
     snapshot: Snapshot, project: str, sync: SyncRecord | None, call: WriteContext, reply: object
 ) -> Draft:
-    key = sync_key(project)
+    key = sync_record_key(sync) if sync else sync_key(project)
     check_revision(f"the sync of {project}", call.if_revision, snapshot.mod_revisions.get(key, 0))
     syncs = {name: other for name, other in {**snapshot.syncs, project: sync}.items() if other}
     operation = Delete(key) if sync is None else Put(key, encode(sync))

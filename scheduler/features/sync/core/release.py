@@ -21,7 +21,7 @@ from dray.scheduler.features.sync.core.tree import CommitFiles
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import sync_key, user_key
+from dray.scheduler.store.core.keys import sync_record_key, user_key
 from dray.scheduler.store.core.records import ProjectRecord, SyncDeployment, SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, Put
@@ -134,7 +134,7 @@ def draft_release(
         or (sync.request_id, sync.deployment) != (began_as.request_id, began_as.deployment)
     ):
         raise FailedPrecondition("the sync was changed during the deployment", retryable=True)
-    keys = [sync_key(sync.project)]
+    keys = [sync_record_key(sync)]
     wanted = _add_removals(release, wanted)
     if (user := authorize_sync(snapshot, sync)) is not None:
         keys.append(user_key(user.name))
@@ -154,7 +154,7 @@ def draft_release(
             ),
             rolled_back_commits=tuple(other for other in rolled_back if other != commit),
         )
-        return Put(sync_key(sync.project), encode(record))
+        return Put(sync_record_key(sync), encode(record))
 
     draft = apply_project(
         snapshot, wanted, replace(call, git_commit=commit, extra_put=record_deployment)

@@ -14,7 +14,7 @@ from dray.scheduler.features.sync.core.release import describe_migration_wait
 from dray.scheduler.features.sync.core.rights import authorize_sync
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Symptom
-from dray.scheduler.store.core.keys import KeyKind, parse_key, sync_key
+from dray.scheduler.store.core.keys import KeyKind, parse_key, sync_record_key
 from dray.scheduler.store.core.records import SyncRecord
 from dray.views import Problem, RolloutState, Sync, SyncSpec, SyncState
 
@@ -98,7 +98,7 @@ def _describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
         limit_lines([*errors, *notes, *(rollbacks or [*failures, *waits])]),
         limit_lines(drift),
         deployment.warnings if deployment else (),
-        snapshot.mod_revisions.get(sync_key(sync.project), 0),
+        snapshot.mod_revisions.get(sync_record_key(sync), 0),
     )
 
 
