@@ -47,20 +47,25 @@ def is_reference(text: str) -> bool:
 
 def sent_reference(reference: str, image_id: str) -> str:
     """Return the content-addressed name under which `dray up` uploads an image to nodes."""
-    name, _, tag = reference.partition(":")
+    name, tag = _split_tag(reference)
     content = f"dray-{image_id.removeprefix('sha256:')[:12]}"
-    if not tag or tag == "latest":
+    if tag == "latest":
         return f"{name}:{content}"
     return f"{name}:{tag[: _TAG_LENGTH_MAX - len(content) - 1]}-{content}"
 
 
 def imported_reference(reference: str, image_id: str) -> str:
     """Return the name under which nodes keep an image that was found on one, by content or id."""
-    name, tag = reference.partition("@")[0], "latest"
-    if ":" in name.rpartition("/")[2]:
-        name, _, tag = name.rpartition(":")
+    name, tag = _split_tag(reference)
     content = f"-compose-dray-{image_id.removeprefix('sha256:')[:12]}"
     return f"{name}:{tag[: _TAG_LENGTH_MAX - len(content)]}{content}"
+
+
+def _split_tag(reference: str) -> tuple[str, str]:
+    name, tag = reference.partition("@")[0], "latest"
+    if ":" in name.rpartition("/")[2]:  # a registry's port is no tag
+        name, _, tag = name.rpartition(":")
+    return name, tag
 
 
 def compute_content_digest(inspection: Mapping[str, Any]) -> str:

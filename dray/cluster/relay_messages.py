@@ -6,6 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory, TunnelConnection
+from dray.cluster.builds import BuildOrder
 from dray.cluster.port_reports import PortQuery
 from dray.cluster.replication import ReplicaSession
 from dray.cluster.transfers import TransferGrant
@@ -157,6 +158,7 @@ class OpenRelay:
         inspect_layer: Look for databases in a task's container, outside its mounts.
         check_address: Check a new floating address; NOT_FOUND: it is on another network;
             ALREADY_EXISTS: in use.
+        build: Build images from the archive that is sent.
         transfer: The relay's `archive` pieces are for or from another node. None: they are the
             leader's.
     """
@@ -193,4 +195,5 @@ class OpenRelay:
     compose: ComposeCommand | None = None
     inspect_layer: LayerQuery | None = None
     check_address: FloatingAddress | None = None
+    build: BuildOrder | None = None
     transfer: TransferGrant | None = None

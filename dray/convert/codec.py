@@ -29,6 +29,7 @@ from dray import views
 from dray.addresses import HostPort
 from dray.api.v1 import (
     backup_pb2,
+    build_pb2,
     cluster_pb2,
     deploy_pb2,
     directories_pb2,
@@ -55,6 +56,7 @@ CONVERTED: Final[dict[str, Descriptor]] = {
 }
 _API_DESCRIPTORS: Final[dict[str, Descriptor]] = {
     **backup_pb2.DESCRIPTOR.message_types_by_name,
+    **build_pb2.DESCRIPTOR.message_types_by_name,
     **cluster_pb2.DESCRIPTOR.message_types_by_name,
     **deploy_pb2.DESCRIPTOR.message_types_by_name,
     **directories_pb2.DESCRIPTOR.message_types_by_name,

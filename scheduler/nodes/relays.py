@@ -18,6 +18,7 @@ import grpc
 from dray.api.v1 import node_pb2, replication_pb2, stream_pb2
 from dray.clock import Clock
 from dray.cluster.backup_jobs import BackupReport, TunnelData
+from dray.cluster.builds import BuildReport
 from dray.cluster.node_messages import PullProgress, TaskLayer
 from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.replication import ReplicaCommand, ReplicaReport
@@ -65,6 +66,7 @@ _OUTPUT_CLASS_BY_KIND: Final[dict[str, type[RelayOutput]]] = {
     "compose": ComposeReport,
     "removed": StorageRemoved,
     "usage": UsageHistory,
+    "build": BuildReport,
     "backup": BackupReport,
     "tunnel": TunnelData,
     "replica": ReplicaReport,

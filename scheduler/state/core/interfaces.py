@@ -13,6 +13,7 @@ from typing import Protocol, TypeAlias
 
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupReport, TunnelData
+from dray.cluster.builds import BuildReport
 from dray.cluster.node_messages import PullProgress, TaskLayer
 from dray.cluster.relay_messages import OpenRelay
 from dray.cluster.replication import ReplicaCommand, ReplicaReport
@@ -163,6 +164,7 @@ RelayOutput: TypeAlias = (
     | StorageRemoved
     | UsageHistory
     | BackupReport
+    | BuildReport
     | TunnelData
     | ReplicaReport
     | TransferReport

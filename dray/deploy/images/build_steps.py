@@ -1,0 +1,37 @@
+"""Describes the builds of a loaded project for a node, which has none of its variables. Pure."""
+
+from __future__ import annotations
+
+import json
+import os
+from typing import Any
+
+from dray.cluster.builds import BuildStep, BuildVariable
+from dray.compose import Build, Loaded
+from dray.deploy.images.build_variables import pass_arguments, pass_secrets
+
+
+def describe_build_step(loaded: Loaded, build: Build) -> BuildStep:
+    """Return a build with the values of its arguments and secrets.
+
+    Raises:
+        FailedPrecondition: A secret has no value, or no variable can hold it.
+    """
+    definitions, secrets = pass_secrets(loaded, build)
+    resolved, arguments = pass_arguments(loaded, build, {})
+    mounts: Any = build.options.get("secrets") or ()
+    used = {mount["source"]: definitions.get(mount["source"]) or {} for mount in mounts}
+    sources = {
+        name: {key: definition[key] for key in ("file", "environment") if key in definition}
+        for name, definition in used.items()
+    }
+    services: Any = loaded.config["services"]
+    variables = sorted((arguments | secrets).items())
+    return BuildStep(
+        build.service,
+        build.image,
+        json.dumps(resolved.options, sort_keys=True),
+        json.dumps(sources, sort_keys=True),
+        tuple(BuildVariable(name, os.fsencode(value)) for name, value in variables),
+        services[build.service].get("platform") or "",
+    )
