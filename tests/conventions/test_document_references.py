@@ -15,7 +15,7 @@ LINK: Final = re.compile(r"\[[^\]]*\]\((?!https?:|mailto:)([^)\s#]*)(?:#([^)\s]*
 VERB: Final = re.compile(r"\./dev\.sh +(?:[A-Z_]+=\S+ +)*([a-z]+)")
 FILE: Final = re.compile(r"`((?!/)[\w./-]+\.(?:md|proto|py|sh|toml))`")
 PAGE: Final = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
-PAGES_MAX: Final = 50
+PAGES_MAX: Final = 51
 SHELLS: Final = ("sh", "bash", "console")
 
 

@@ -65,7 +65,7 @@ guides/dashboard | After {minutes} idle minutes | cli.web.hosted.IDLE_TIMEOUT_S
 guides/dashboard | at most {time} old | cli.dashboard.page_loaders.PROBLEMS_REFRESH_INTERVAL_S
 guides/dashboard | keeps the newest {count} lines | cli.dashboard.core.page_state.PAGE_LINES_MAX
 guides/dashboard | lines or {size}, and | cli.dashboard.core.page_state.PAGE_BYTES_MAX
-guides/deploy-from-ci | needs at least {count} characters | scheduler.features.sync.core.remote._WEBHOOK_SECRET_CHARACTERS_MIN
+guides/deploy-from-git | needs at least {count} characters | scheduler.features.sync.core.remote._WEBHOOK_SECRET_CHARACTERS_MIN
 guides/entry-nodes | keeps up to {count} names | scheduler.features.ingress.dns.core.zones.NAMES_MAX
 guides/entry-nodes | names in {count} zones | scheduler.features.ingress.dns.core.zones.ZONES_MAX
 guides/entry-nodes | for at most {time} per node | scheduler.features.ingress.entry.core.decision.UPDATE_WAIT_MAX_S

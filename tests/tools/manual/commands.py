@@ -46,7 +46,7 @@ _GUIDE_LINKS: Final = {
     "secrets": "[Use secrets](../guides/secrets.md) and "
     "[Rotate the cluster's keys](../guides/access.md#rotate-the-clusters-keys)",
     "secure": "[Use an external etcd](../guides/external-etcd.md#move-to-the-managed-etcd)",
-    "sync": "[Deploy from git](../guides/deploy-from-ci.md#deploy-from-git)",
+    "sync": "[Deploy from git](../guides/deploy-from-git.md)",
 }
 # Epilogs that another page of the reference replaces.
 _EPILOGS: Final = {
