@@ -310,6 +310,8 @@ class ServiceExtensions:
         has_explicit_wait: The file says `volume_loss: wait`, so no default applies.
         on_restart: Which container a replica gets when it starts again on its node. None: KEEP, or
             REPLACE with `has_swarm_defaults`.
+        timeout_s: How long a container of a job may run before it is stopped and has failed; 0: any
+            time.
     """
 
     singleton: bool = False
@@ -339,6 +341,7 @@ class ServiceExtensions:
     skips_port_check: bool = False
     has_explicit_wait: bool = False
     on_restart: RestartAction | None = None
+    timeout_s: float = 0.0
 
     @property
     def unhealthy_action(self) -> UnhealthyAction | None:

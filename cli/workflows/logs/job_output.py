@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.log_lines import LogLineFormatter
+from dray.cluster.exits import STOPPED_EXIT_CODE
 from dray.errors import DrayError, FailedPrecondition
 from dray.names import TaskId
 from dray.utils.terminal_text import get_raw_stream
@@ -117,4 +118,6 @@ class JobRunFollower:
             raise FailedPrecondition(f"the exit code of {self._run_name} is no longer known")
         if runs[0].reason and not runs[0].started_unix_s:
             self._context.warn(f"{self._run_name} did not start: {runs[0].reason}")
+        elif runs[0].reason and runs[0].exit_code == STOPPED_EXIT_CODE:
+            self._context.warn(f"{self._run_name} has ended: {runs[0].reason}")
         return runs[0].exit_code

@@ -140,6 +140,8 @@ class _RunSession:
             try:
                 async with asyncio.timeout(END_TIMEOUT_S):
                     await wait_for_end(self._client, self._run.project, self._name)
+                    if self._run.spec.dray.timeout_s:  # a program may exit with 0 when stopped
+                        status = await self._fetch_exit_code() or status
             except TimeoutError:  # after a drain, another task waits for a client
                 await self._client.stop_run(self._run.project, self._name)
         if self._was_stopped and status == STOPPED_EXIT_CODE:

@@ -1723,6 +1723,7 @@ class ServiceExtensions(_message.Message):
     SKIPS_PORT_CHECK_FIELD_NUMBER: _builtins.int
     HAS_EXPLICIT_WAIT_FIELD_NUMBER: _builtins.int
     ON_RESTART_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
     """The service runs at most one copy at any time, whatever fails."""
     priority: _builtins.int
@@ -1779,6 +1780,8 @@ class ServiceExtensions(_message.Message):
     """Which container a replica gets when it starts again on its node. Absent: KEEP, or REPLACE with
     `has_swarm_defaults`.
     """
+    timeout_s: _builtins.float
+    """How long a container of a job may run before it is stopped and has failed, seconds; 0: any time."""
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
         """Near to and away from what."""
@@ -1839,10 +1842,11 @@ class ServiceExtensions(_message.Message):
         skips_port_check: _builtins.bool = ...,
         has_explicit_wait: _builtins.bool = ...,
         on_restart: Global___RestartAction.ValueType | None = ...,
+        timeout_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_restart", b"_on_restart", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "member_set", b"member_set", "on_restart", b"on_restart", "on_unhealthy", b"on_unhealthy", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_restart", b"_on_restart", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_explicit_wait", b"has_explicit_wait", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "member_set", b"member_set", "missed", b"missed", "on_restart", b"on_restart", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "skips_port_check", b"skips_port_check", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_restart", b"_on_restart", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_explicit_wait", b"has_explicit_wait", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "member_set", b"member_set", "missed", b"missed", "on_restart", b"on_restart", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "skips_port_check", b"skips_port_check", "timeout_s", b"timeout_s", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015

@@ -196,6 +196,7 @@ _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "dray.canary.pause_s": "x-dray.canary.pause",
     "dray.missed": "x-dray.schedule.missed",
     "dray.overlap": "x-dray.schedule.overlap",
+    "dray.timeout_s": "x-dray.timeout",
     "dray.failover_delay_s": "x-dray.failover_delay",
     "dray.has_explicit_wait": "x-dray.volume_loss",
     "dray.member_set": "x-dray.set",

@@ -108,6 +108,9 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "services.dray.schedule_timezone": _APPLIES_TO_NEW_TASKS,
     "services.dray.overlap": _APPLIES_TO_NEW_TASKS,
     "services.dray.missed": _APPLIES_TO_NEW_TASKS,
+    "services.dray.timeout_s": ChangeRule(
+        TaskImpact.IN_PLACE, "also for a running migration; a scheduled run keeps its own"
+    ),
     "services.dray.unavailable_max": ChangeRule(
         TaskImpact.IN_PLACE, "also for a drain that has begun"
     ),

@@ -103,6 +103,11 @@ def convert_service(cursor: ConfigCursor, project: str, *, awaited_by: str = "")
         labelled=label_replicas,
     )
     is_job = service_mode.kind in JOB_KINDS
+    if extensions.timeout_s and not is_job:
+        cursor.child("x-dray", "timeout").report_load_error(
+            "is for jobs, and this service is not a job",
+            "add `schedule: never` to run it only with `dray run`, or remove the timeout",
+        )
     policy = convert_restart_policy(cursor, is_job=is_job, awaited_by=awaited_by)
     return ServiceSpec(
         name=name,

@@ -616,6 +616,12 @@ SERVICE_KEYS: Final = (
         "nothing listens on a published port. True by default.",
     ),
     KeySpec(
+        "timeout",
+        XDrayValueKind.STRING,
+        "How long a container of a job may run: 30m. It is then stopped, and the job has failed "
+        "and is not retried. By default there is no limit.",
+    ),
+    KeySpec(
         "failover_delay",
         XDrayValueKind.STRING,
         "How long a node must be down before the service's tasks there are replaced: 30s; at "

@@ -83,6 +83,7 @@ def build_run_service(record: ServiceRecord, run: JobRun, now_unix_s: float) -> 
                 tolerations=spec.dray.tolerations,
                 volume_loss=spec.dray.volume_loss,
                 run=run,
+                timeout_s=spec.dray.timeout_s,
             ),
             image_pin=spec.image_pin,
             image_content=spec.image_content,
@@ -126,7 +127,8 @@ def apply_run_options(spec: ServiceSpec, options: RunOptions) -> ServiceSpec:
 
     The container is never restarted, because the caller waits for its exit code. A run with its own
     command, or of a service that is not a job, also loses the service's health check, which would
-    stop it, and the labels by which proxies discover the service.
+    stop it, and the labels by which proxies discover the service. A job's timeout applies only to
+    the job's own command.
     """
     container = spec.task.container
     variables = {variable.name: variable for variable in container.environment}
@@ -148,7 +150,8 @@ def apply_run_options(spec: ServiceSpec, options: RunOptions) -> ServiceSpec:
         no_check = Healthcheck(HealthcheckKind.DISABLED)
         changed = replace(changed, healthcheck=no_check, post_start=(), pre_stop=(), labels=())
         single_run = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
-        extensions = replace(spec.dray, singleton=False)
+        timeout_s = 0.0 if options.command or options.entrypoint else spec.dray.timeout_s
+        extensions = replace(spec.dray, singleton=False, timeout_s=timeout_s)
         spec = replace(spec.scaled(1), mode=single_run, labels=(), dray=extensions)
     changed = replace(
         changed,

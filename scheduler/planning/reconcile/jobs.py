@@ -48,6 +48,7 @@ from dray.scheduler.planning.reconcile.actions import (
 from dray.scheduler.planning.reconcile.global_slots import global_slot_nodes
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.job_results import build_stopped_result
 from dray.scheduler.planning.reconcile.services import (
     ServicePlan,
     plan_service,
@@ -58,7 +59,6 @@ from dray.scheduler.store.core.records import CronVerdict, JobVerdict, RunVerdic
 
 RUN_HISTORY_MAX: Final = 10  # verdicts of each job
 CLOCK_SYNC_GRACE_S: Final = 600.0  # this long after an election, the leader's clock is trusted
-STOPPED_EXIT_CODE: Final = 143  # as of a process that ends by SIGTERM
 _LOG_NODES_MAX: Final = 100  # nodes that are recorded as having a run's logs
 _REPLACED_REASON: Final = "replaced by the next run"
 _SUPERSEDED_REASON: Final = "it made no progress, and the job has changed"
@@ -247,7 +247,7 @@ def plan_run(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -
     if unfinished and reason:
         plan.start_actions = []
         plan.verdicts += [
-            StoreVerdict(_stopped_slot_result(context, slot, reason), reason) for slot in unfinished
+            StoreVerdict(build_stopped_result(context, slot, reason), reason) for slot in unfinished
         ]
     is_single = record.spec.dray.singleton
     has_ended = all(
@@ -278,24 +278,6 @@ def _are_slots_known(context: PlanningContext, record: ServiceRecord) -> bool:
         return True
     nodes = [context.node_observation(node_id) for node_id in context.snapshot.nodes]
     return all(node and (node.info or node.condition is NodeCondition.DOWN) for node in nodes)
-
-
-def _stopped_slot_result(context: PlanningContext, slot: SlotKey, reason: str) -> JobVerdict:
-    """Return the result of a slot that is ended early; its task is told to stop after that."""
-    record = context.snapshot.services[slot.service_key]
-    items = context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, [])
-    attempt = context.latest_attempt(items[0]) if items else None
-    return JobVerdict(
-        slot,
-        record.revision,
-        STOPPED_EXIT_CODE,
-        reason,
-        items[0].node_id if items else None,
-        context.observed.wall_clock.to_date(attempt.started_unix_s) if attempt else 0.0,
-        context.wall_unix_s,
-        attempt.task_id if attempt else None,
-        attempt.attempt if attempt else 0,
-    )
 
 
 def _record_run_history(

@@ -37,7 +37,6 @@ from dray.scheduler.planning.reconcile.budget import slots_over_budget
 from dray.scheduler.planning.reconcile.completed_slots import (
     find_completed_slots,
     read_lost_result,
-    read_result,
     withhold_new_tasks,
 )
 from dray.scheduler.planning.reconcile.data.anonymous_pins import (
@@ -77,6 +76,7 @@ from dray.scheduler.planning.reconcile.global_slots import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.shares import find_written_share
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.job_results import find_job_result
 from dray.scheduler.planning.reconcile.listening_ports import update_ports_verdict
 from dray.scheduler.planning.reconcile.paused_updates import (
     has_paused_update_recovered,
@@ -928,7 +928,7 @@ def _plan_job(
             else:
                 plan.stop_actions += stop_or_forget_tasks(context, items, ActionReason.JOB_DONE)
             continue
-        ended = _job_result(context, record, slot_key, items)
+        ended = find_job_result(context, record, slot_key, items)
         for item in items:
             if item.node_id != node_id or not context.is_registered(item.node_id):
                 ended = ended or read_lost_result(context, record, item)
@@ -972,17 +972,3 @@ def _is_job_result_superseded(
 
 def _has_unfinished_task(context: PlanningContext, items: list[AssignedTask]) -> bool:
     return any(not item.task.stop and not context.has_reported_final_exit(item) for item in items)
-
-
-def _job_result(
-    context: PlanningContext, record: ServiceRecord, slot: SlotKey, items: list[AssignedTask]
-) -> JobVerdict | None:
-    """Return the final result of a job's slot if it was reported; a success comes first."""
-    results = (
-        read_result(context, record.revision, item)
-        for item in items
-        if context.are_revisions_equivalent(
-            slot.service_key, item.task.service_revision, record.revision
-        )
-    )
-    return min(filter(None, results), key=lambda end: abs(end.exit_code), default=None)

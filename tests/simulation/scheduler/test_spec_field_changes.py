@@ -193,6 +193,7 @@ RENAMED: Final[dict[str, ProjectSpec]] = {
 # What no part of this version carries out, or not for a service that goes on: refused.
 NOT_CARRIED_OUT: Final[dict[str, Any]] = {
     "services.dray.schedule": "30 4 * * *",
+    "services.dray.timeout_s": 60.0,
     "services.dray.run": JobRun("db", 1),
     "secrets.driver": "vault",
     "secrets.driver_opts": LABELS,

@@ -137,6 +137,7 @@ def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:
         volume_loss_max_s=0.0 if loss_choice else loss.as_duration_s(),
         has_explicit_wait=loss.as_str() == "wait",
         member_set=_convert_set(cursor.child("set")),
+        timeout_s=cursor.child("timeout").as_duration_s(),
     )
     _check_consistency(service, cursor, extensions)
     return extensions

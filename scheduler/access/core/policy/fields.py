@@ -292,7 +292,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
         "singleton policy tolerations volume_loss session_affinity schedule schedule_timezone "
         "unavailable_max autoscale rebalance ingress overlap missed run canary failover_delay_s "
         "volume_loss_max_s prefer_same_zone on_unhealthy has_swarm_defaults member_set "
-        "skips_port_check has_explicit_wait on_restart",
+        "skips_port_check has_explicit_wait on_restart timeout_s",
         priority=_require_if("x-dray.priority", "priority", lambda priority: priority > 0),
         preempt=_require("x-dray.preempt", "preempt"),
         affinities=_judge_with("x-dray.affinity", values.judge_affinities),

@@ -6,6 +6,7 @@ too, so the same rules are enforced here.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Final
@@ -79,10 +80,13 @@ def _check_service(spec: ProjectSpec, service: ServiceSpec) -> None:
         raise _invalid_field_error(f"{field}.x-dray.run", "can only be set by the cluster")
     if not 0 <= (service.dray.failover_delay_s or 0.0) <= FAILOVER_DELAY_MAX_S:
         raise _invalid_field_error(f"{field}.x-dray.failover_delay", "must be from 0s to 24h")
-    if service.dray.schedule and service.mode.kind not in JOB_KINDS:
-        raise _invalid_field_error(
-            f"{field}.x-dray.schedule", "is for jobs, and this service is not a job"
-        )
+    if not 0 <= service.dray.timeout_s < math.inf:
+        raise _invalid_field_error(f"{field}.x-dray.timeout", "must be a positive duration")
+    for key, value in (("schedule", service.dray.schedule), ("timeout", service.dray.timeout_s)):
+        if value and service.mode.kind not in JOB_KINDS:
+            raise _invalid_field_error(
+                f"{field}.x-dray.{key}", "is for jobs, and this service is not a job"
+            )
     if service.dray.schedule not in ("", ONLY_BY_HAND):
         try:
             Schedule.parse(service.dray.schedule, service.dray.schedule_timezone)

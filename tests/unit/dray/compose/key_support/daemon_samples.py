@@ -248,6 +248,7 @@ SERVICE: Final[dict[str, _Case]] = {
     "x-dray.priority": ({}, x("priority", 7)),
     "x-dray.preempt": ({}, x("preempt", True)),
     "x-dray.failover_delay": ({}, x("failover_delay", "30s")),
+    "x-dray.timeout": (x("schedule", "never"), {"x-dray": {"schedule": "never", "timeout": "1m"}}),
     "x-dray.unavailable_max": ({}, x("unavailable_max", 2)),
     **{
         f"x-dray.autoscale{key}": (x("autoscale", _SCALED), x("autoscale", _SCALED | more))

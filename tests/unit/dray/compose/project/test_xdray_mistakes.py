@@ -26,6 +26,8 @@ MISTAKES: Final[dict[str, tuple[Config, str]]] = {
     "null": (_xdray(singleton=None), "services.web.x-dray.singleton"),
     "list": (a_config({"x-dray": [1]}), "services.web.x-dray"),
     "size": (_xdray(disk="lots"), "services.web.x-dray.disk"),
+    "timeout of a server": (_xdray(timeout="1m"), "services.web.x-dray.timeout"),
+    "timeout": (_xdray(schedule="never", timeout="soon"), "services.web.x-dray.timeout"),
     "cron fields": (_xdray(schedule="* * * *"), "services.web.x-dray.schedule"),
     "cron": (_xdray(schedule="61 * * * *"), "services.web.x-dray.schedule"),
     "cron date": (_xdray(schedule="0 3 30,31 feb *"), "services.web.x-dray.schedule"),
