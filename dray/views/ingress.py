@@ -38,6 +38,9 @@ class RouteStatus:
         problem: Why the last attempt to obtain a certificate failed; empty: it did not.
         traffic: What the proxies answered in the last minute. None: not known, as where a password
             is asked for.
+        state: Whether visitors are served: "up", "failing" (many requests get a server error),
+            "down" or "unknown". Empty: the scheduler is too old to say.
+        reason: Why the route is not up.
     """
 
     service: ServiceKey
@@ -46,6 +49,8 @@ class RouteStatus:
     ends_unix_s: float = 0.0
     problem: str = ""
     traffic: RouteTraffic | None = None
+    state: str = ""
+    reason: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -92,9 +92,12 @@ class ListProtectedVolumesResponse:
         unprotected: The volumes and writable host paths of services that have no backup policy, in
             the same order and with only their names and node; at most 10,000.
         lists_unprotected: `unprotected` is filled: it was asked for.
+        unscheduled: The volumes without a policy that a user has tried to back up, with the
+            results, in the same order; at most 10,000.
     """
 
     header: ResponseHeader = NO_HEADER
     volumes: tuple[ProtectedVolume, ...] = ()
     unprotected: tuple[ProtectedVolume, ...] = ()
     lists_unprotected: bool = False
+    unscheduled: tuple[ProtectedVolume, ...] = ()

@@ -13416,6 +13416,8 @@ class RouteStatus(_message.Message):
     ENDS_UNIX_S_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     TRAFFIC_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
     issuer: _builtins.str
     """Who issued its certificate, or is asked to: "acme URL", "local", "secret PROJECT/KEY DIGEST".
     Empty: it needs none, or there are no proxies.
@@ -13424,6 +13426,12 @@ class RouteStatus(_message.Message):
     """When the route's certificate expires; 0: there is none."""
     problem: _builtins.str
     """Why the last attempt to obtain a certificate failed; empty: it did not."""
+    state: _builtins.str
+    """Whether visitors are served: "up", "failing" (many requests get a server error), "down" or
+    "unknown". Empty: the scheduler is too old to say.
+    """
+    reason: _builtins.str
+    """Why the route is not up."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service that it leads to."""
@@ -13447,10 +13455,12 @@ class RouteStatus(_message.Message):
         ends_unix_s: _builtins.float = ...,
         problem: _builtins.str = ...,
         traffic: Global___RouteTraffic | None = ...,
+        state: _builtins.str = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["route", b"route", "service", b"service", "traffic", b"traffic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ends_unix_s", b"ends_unix_s", "issuer", b"issuer", "problem", b"problem", "route", b"route", "service", b"service", "traffic", b"traffic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ends_unix_s", b"ends_unix_s", "issuer", b"issuer", "problem", b"problem", "reason", b"reason", "route", b"route", "service", b"service", "state", b"state", "traffic", b"traffic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -13866,6 +13876,7 @@ class ListProtectedVolumesResponse(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     UNPROTECTED_FIELD_NUMBER: _builtins.int
     LISTS_UNPROTECTED_FIELD_NUMBER: _builtins.int
+    UNSCHEDULED_FIELD_NUMBER: _builtins.int
     lists_unprotected: _builtins.bool
     """`unprotected` is filled: it was asked for."""
     @_builtins.property
@@ -13882,6 +13893,12 @@ class ListProtectedVolumesResponse(_message.Message):
         and with only their names and node; at most 10,000.
         """
 
+    @_builtins.property
+    def unscheduled(self) -> _containers.RepeatedCompositeFieldContainer[_backup_pb2.ProtectedVolume]:
+        """The volumes without a policy that a user has tried to back up, with the results, in the same
+        order; at most 10,000.
+        """
+
     def __init__(
         self,
         *,
@@ -13889,10 +13906,11 @@ class ListProtectedVolumesResponse(_message.Message):
         volumes: _abc.Iterable[_backup_pb2.ProtectedVolume] | None = ...,
         unprotected: _abc.Iterable[_backup_pb2.ProtectedVolume] | None = ...,
         lists_unprotected: _builtins.bool = ...,
+        unscheduled: _abc.Iterable[_backup_pb2.ProtectedVolume] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "lists_unprotected", b"lists_unprotected", "unprotected", b"unprotected", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "lists_unprotected", b"lists_unprotected", "unprotected", b"unprotected", "unscheduled", b"unscheduled", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -215,7 +215,7 @@ class BackupTargetRecord:
 
 @dataclass(frozen=True, slots=True)
 class BackupStatus:
-    """The results of a volume's backup policy.
+    """The results of a volume's backups.
 
     Attributes:
         volume: Docker's name of the volume, or the path of the bind mount.
@@ -231,6 +231,7 @@ class BackupStatus:
             written this.
         is_read_failure: The failed verifications have only read the backup.
         is_file: A backup has found that the path is no directory, so the default leaves it out.
+        is_unscheduled: The volume has no policy, so these are the results of backups by hand.
     """
 
     project: str
@@ -247,6 +248,7 @@ class BackupStatus:
     weekly_since_unix_s: float = 0.0
     is_read_failure: bool = False
     is_file: bool = False
+    is_unscheduled: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -2920,6 +2920,7 @@ class BackupStatus(_message.Message):
     WEEKLY_SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     IS_READ_FAILURE_FIELD_NUMBER: _builtins.int
     IS_FILE_FIELD_NUMBER: _builtins.int
+    IS_UNSCHEDULED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -2944,6 +2945,8 @@ class BackupStatus(_message.Message):
     """The failed verifications have only read the backup."""
     is_file: _builtins.bool
     """A backup has found that the path is no directory, so the default leaves it out."""
+    is_unscheduled: _builtins.bool
+    """The volume has no policy, so these are the results of backups by hand."""
     @_builtins.property
     def backups(self) -> _backup_pb2.RunHistory:
         """Its backups."""
@@ -2969,10 +2972,11 @@ class BackupStatus(_message.Message):
         weekly_since_unix_s: _builtins.float = ...,
         is_read_failure: _builtins.bool = ...,
         is_file: _builtins.bool = ...,
+        is_unscheduled: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "verifications", b"verifications"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "doubted_since_unix_s", b"doubted_since_unix_s", "is_file", b"is_file", "is_read_failure", b"is_read_failure", "label", b"label", "project", b"project", "shrinkage", b"shrinkage", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "verified_backup_id", b"verified_backup_id", "volume", b"volume", "warning", b"warning", "weekly_since_unix_s", b"weekly_since_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "doubted_since_unix_s", b"doubted_since_unix_s", "is_file", b"is_file", "is_read_failure", b"is_read_failure", "is_unscheduled", b"is_unscheduled", "label", b"label", "project", b"project", "shrinkage", b"shrinkage", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "verified_backup_id", b"verified_backup_id", "volume", b"volume", "warning", b"warning", "weekly_since_unix_s", b"weekly_since_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
