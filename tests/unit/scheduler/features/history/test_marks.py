@@ -1,0 +1,119 @@
+"""Marks are taken from snapshots, and chosen for a subject and a range."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dray.model import Event, EventKind, EventLevel, ProjectSpec
+from dray.scheduler.features.history.core.marks import (
+    MARKS_MAX,
+    REPEATS_MAX,
+    find_marks,
+    select_marks,
+)
+from dray.scheduler.features.history.core.subjects import Subject
+from dray.scheduler.store.core.records import NodeVerdict, ProjectRecord
+from dray.scheduler.store.core.release_records import ReleasedService, ReleaseRecord
+from dray.scheduler.store.core.volume_records import BackupStatus
+from dray.views import Mark, RunHistory
+from tests.support.builders import a_node, a_snapshot, node_id
+
+SHOP = ProjectSpec("shop")
+BASE = replace(
+    a_snapshot(nodes=[a_node(1), a_node(2)]),
+    projects={"shop": ProjectRecord(SHOP, created_unix_s=100.0)},
+)
+WARNING = EventLevel.WARNING
+
+
+def with_events(*events):
+    """Return a snapshot whose ring has these events."""
+    return replace(BASE, events={0: events})
+
+
+def test_events_become_marks_once_and_without_the_output_of_programs():
+    """A run's mark lasts as long as the run."""
+    crash = "shop/web.2 failed: exit code 1"
+    events = (
+        Event(1, 200, EventKind.TASK, WARNING, "shop/web.2", f"{crash}: hunter2", "task failed"),
+        Event(2, 210, EventKind.TASK, EventLevel.INFO, "shop/web.2", "starts", "new slot"),
+        Event(
+            *(3, 300, EventKind.JOB, EventLevel.INFO, "shop/sum", "done", "run completed"),
+            (("duration_s", "40"),),
+        ),
+        Event(
+            *(4, 400, EventKind.SERVICE, EventLevel.INFO, "shop/db", "stopped", "service scaled"),
+            *((("change", "stopped"),), "ann"),
+        ),
+    )
+    assert find_marks(None, with_events(*events), 500) == [
+        Mark(200, 0, "restart", "shop/web", crash, "shop", True),
+        Mark(260, 300, "job", "shop/sum", "done", "shop"),
+        Mark(400, 0, "restart", "shop/db", "stopped (by ann)", "shop"),
+    ]
+    assert len(find_marks(with_events(*events[:3]), with_events(*events), 500)) == 1
+
+
+def test_releases_and_backups_are_marked_when_they_are_new():
+    """A release that changes one service belongs to that service."""
+    db, web = ReleasedService("db", 1), ReleasedService("web", 1)
+    first = ReleaseRecord(1, SHOP, (db, web), created_unix_s=100, changes=("db", "web"))
+    second = ReleaseRecord(2, SHOP, (db, ReleasedService("web", 2)), created_unix_s=200, by="ann")
+    status = BackupStatus("shop", "shop_data", "s3:x", backups=RunHistory(150), label="data")
+    before = replace(BASE, releases={("shop", 1): first}, backup_statuses={"data": status})
+    assert [(mark.subject, mark.message) for mark in find_marks(None, before, 500)] == [
+        ("shop", "release 1 of shop: db, web"),
+        ("shop/data", "volume shop/data was backed up"),
+    ]
+    after = replace(
+        BASE,
+        releases={("shop", 1): replace(first), ("shop", 2): replace(second, changes=("web",))},
+        backup_statuses={"data": replace(status, backups=RunHistory(150, 250))},
+    )
+    assert [(mark.subject, mark.message) for mark in find_marks(before, after, 500)] == [
+        ("shop/web", "release 2 of shop by ann: web"),
+        ("shop/data", "the backup of volume shop/data failed"),
+    ]
+
+
+def test_an_outage_is_one_mark_from_its_first_sign_to_its_end():
+    """It also reaches into a range that begins later, and needs no event."""
+    sign = Event(1, 990, EventKind.NODE, WARNING, "node n2", "unreachable", "node unreachable")
+    down = replace(with_events(sign), node_verdicts={node_id(2): NodeVerdict(node_id(2), 1000)})
+    stored = find_marks(BASE, down, 1020)
+    outage = Mark(990, 0, "node", "node n2", "node n2 is down", "", True)
+    assert select_marks(stored, down, Subject("shop"), 2000, 3000) == (outage,)
+    stored += find_marks(down, with_events(sign), 2500)
+    ended = replace(outage, end_unix_s=2500)
+    assert select_marks(stored, BASE, Subject(node="n2"), 2000, 3000) == (ended,)
+    assert not select_marks(stored, BASE, Subject(node="n1"), 2000, 3000)
+    assert not select_marks(stored, BASE, Subject(node="n2"), 2600, 3000)
+
+
+def test_a_service_has_its_own_marks_and_the_jobs_of_its_project():
+    """Those of an earlier project of the same name are left out."""
+    stored = [
+        Mark(50, 0, "release", "shop", "earlier owner", "shop"),
+        Mark(200, 0, "release", "shop", "all", "shop"),
+        Mark(210, 0, "release", "shop/db", "other service", "shop"),
+        Mark(220, 0, "job", "shop/sum", "job", "shop"),
+        Mark(230, 0, "restart", "shop/web", "own", "shop"),
+        Mark(240, 0, "job", "blog/sum", "other project", "blog"),
+    ]
+    chosen = select_marks(stored, BASE, Subject("shop", "web"), 0, 1000)
+    assert [mark.message for mark in chosen] == ["all", "job", "own"]
+
+
+def test_frequent_jobs_do_not_displace_a_release():
+    """Their runs are merged, and the response stays small."""
+    runs = [
+        Mark(200 + minute * 60, 0, "job", f"shop/j{job}", "ran", "shop")
+        for job in range(20)
+        for minute in range(300)
+    ]
+    release = Mark(150, 0, "release", "shop", "release", "shop")
+    chosen = select_marks([release, *runs], BASE, Subject("shop"), 0, 18_300)
+    assert (len(chosen), chosen[0]) == (MARKS_MAX, release)
+    merged = select_marks(runs[:300], BASE, Subject("shop"), 0, 18_300)
+    assert len(merged) <= REPEATS_MAX + 1
+    assert merged[1].message == "ran (and 9 more)"
