@@ -22,7 +22,12 @@ from dray.cli.views.text import (
     list_faults,
     ports_to_json,
 )
-from dray.cluster.revisions import judge_revisions, list_changed_files, may_have_served_traffic
+from dray.cluster.revisions import (
+    judge_revisions,
+    list_changed_files,
+    may_have_served_traffic,
+    name_state_change,
+)
 from dray.images import abbreviate_digests
 from dray.model import ContentKind, ContentRef, Event, RevisionOutcome, ServiceRecord
 from dray.views.text import enum_name, format_commit, format_ports, format_slot_counts, pluralize
@@ -313,7 +318,8 @@ class HistoryView:
         )
 
     def _revision_notes(self, record: ServiceRecord) -> list[str]:
-        notes = []
+        before = next((old for old in self.revisions if old.revision == record.revision - 1), None)
+        notes = [change] if (change := name_state_change(before, record)) else []
         if running := self._task_count(record):
             notes.append(f"in use by {pluralize(running, 'container')}")
         if (share := self._traffic_percent(record)) is not None:

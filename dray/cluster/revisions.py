@@ -26,6 +26,17 @@ MAY_SERVE: Final = frozenset({RevisionOutcome.SERVED, RevisionOutcome.UNKNOWN})
 LATE_FAILURE_S: Final = SHORT_RUN_MAX_S
 
 
+def name_state_change(old: ServiceRecord | None, new: ServiceRecord) -> str:
+    """Return "stopped", "started" or "restarted" if a revision does that; otherwise "".
+
+    Args:
+        old: The revision before; None: it is not kept.
+    """
+    if old is not None and old.spec.is_stopped != new.spec.is_stopped:
+        return "stopped" if new.spec.is_stopped else "started"
+    return "restarted" if new.is_restart and not new.spec.is_stopped else ""
+
+
 def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     """Return an older specification as a revert deploys it.
 

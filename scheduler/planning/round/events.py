@@ -305,11 +305,12 @@ def run_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
 
 def _run_ended_event(verdict: RunVerdict) -> EventDraft:
     subject, number = service_display_name(verdict.job), verdict.run.number
-    fields = (("exit_code", str(verdict.exit_code)),)
+    fields: StringMap = (("exit_code", str(verdict.exit_code)),)
+    took = ""
+    if verdict.started_unix_s:
+        seconds = f"{max(0.0, verdict.ended_unix_s - verdict.started_unix_s):.0f}"
+        fields, took = (("duration_s", seconds), *fields), f" after {seconds} s"
     if not verdict.exit_code:
-        took = ""
-        if verdict.started_unix_s:
-            took = f" after {max(0.0, verdict.ended_unix_s - verdict.started_unix_s):.0f} s"
         message = f"run {number} of {subject} has completed{took}"
         return EventDraft(EventKind.JOB, EventLevel.INFO, subject, message, "run completed", fields)
     if verdict.run.stopped:

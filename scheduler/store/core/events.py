@@ -16,6 +16,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster.revisions import name_state_change
 from dray.model import Availability, Event, EventKind, EventLevel, NodeRecord, StringMap
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import event_key
@@ -25,6 +26,7 @@ from dray.scheduler.store.interface import Put
 
 EVENTS_PER_SLOT: Final = 20  # adding an event rewrites its slot, about 5 kB
 EVENT_DRAFTS_MAX: Final = 1_000  # per round; the rest are only counted
+CHANGE_FIELD: Final = "change"  # of a service that was "stopped", "started" or "restarted"
 _MESSAGE_CHARS_MAX: Final = 1_000  # characters of a message
 _PROJECT_EVENT_KINDS: Final = frozenset(
     {
@@ -150,6 +152,17 @@ def events_newest_first(events: Mapping[int, tuple[Event, ...]]) -> list[Event]:
     return sorted(all_events, key=lambda event: event.sequence, reverse=True)
 
 
+def find_complete_since(newest_first: Sequence[Event]) -> float:
+    """Return the time from which the ring still has every event; 0: it has lost none."""
+    expected = newest_first[0].sequence if newest_first else 0
+    since_unix_s = 0.0
+    for event in newest_first:
+        if event.sequence != expected:
+            break
+        expected, since_unix_s = expected - 1, event.unix_s
+    return since_unix_s if expected else 0.0
+
+
 def desired_state_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
     """Yield events of the projects, services and nodes that changed between two snapshots."""
     yield from _project_events(before, after)
@@ -205,7 +218,13 @@ def _service_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
             text, reason = f"was scaled {counts}", "service scaled"
         else:
             text, reason = f"was changed: revision {new.revision}", "service changed"
-        yield _info_event(EventKind.SERVICE, subject, f"service {subject} {text}", reason, new.by)
+        fields: StringMap = ()
+        if not new.reverted_from and (change := name_state_change(old, new)):
+            text, fields = f"was {change}: revision {new.revision}", ((CHANGE_FIELD, change),)
+        message = f"service {subject} {text}"
+        yield EventDraft(
+            EventKind.SERVICE, EventLevel.INFO, subject, message, reason, fields, new.by
+        )
 
 
 def _node_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import replace
+from itertools import pairwise
 
 from dray.model import Availability, Event, EventKind, EventLevel
 from dray.scheduler.store.core.codec import decode_as
@@ -14,6 +15,7 @@ from dray.scheduler.store.core.events import (
     desired_state_events,
     event_puts,
     events_newest_first,
+    find_complete_since,
     limit_drafts,
 )
 from dray.scheduler.store.core.keys import parse_key
@@ -126,6 +128,33 @@ def test_user_changes_become_events() -> None:
     assert reasons(back, empty) == ["service removed"]
     drained = replace(one, nodes={node_id(1): a_node(1, availability=Availability.DRAIN)})
     assert reasons(one, drained) == ["node drain"]
+
+
+def test_events_say_that_a_change_was_a_stop_a_start_or_a_restart() -> None:
+    """Their reasons, which programs match, are those of any other change."""
+    records = (
+        a_record(a_service(replicas=2)),
+        a_record(a_service(replicas=0), revision=2),
+        a_record(a_service(replicas=2), revision=3),
+        replace(a_record(a_service(replicas=2), revision=4), is_restart=True),
+    )
+    snapshots = [a_snapshot([record]) for record in records]
+    drafts = [draft for pair in pairwise(snapshots) for draft in desired_state_events(*pair)]
+    assert [(draft.message, draft.reason) for draft in drafts] == [
+        ("service shop/web was stopped: revision 2", "service scaled"),
+        ("service shop/web was started: revision 3", "service scaled"),
+        ("service shop/web was restarted: revision 4", "service changed"),
+    ]
+
+
+def test_the_ring_knows_from_when_it_is_complete() -> None:
+    """Events that a project's share has kept do not count."""
+    events = [
+        Event(n, n * 10.0, EventKind.CLUSTER, EventLevel.INFO, "", "") for n in (5, 4, 3, 2, 1)
+    ]
+    assert find_complete_since(events) == find_complete_since([]) == 0
+    assert find_complete_since([*events[:2], *events[3:]]) == 40
+    assert find_complete_since(events[:3]) == 30
 
 
 def test_events_name_their_user() -> None:
