@@ -282,12 +282,15 @@ from .streams import DnsQuery as DnsQuery
 from .streams import ExplainDnsResponse as ExplainDnsResponse
 from .streams import PortTarget as PortTarget
 from .streams import VolumeTarget as VolumeTarget
+from .syncs import BuildState as BuildState
+from .syncs import GetBuildLogResponse as GetBuildLogResponse
 from .syncs import ListSyncsResponse as ListSyncsResponse
 from .syncs import PauseSyncResponse as PauseSyncResponse
 from .syncs import RemoveSyncResponse as RemoveSyncResponse
 from .syncs import RunSyncResponse as RunSyncResponse
 from .syncs import SetSyncResponse as SetSyncResponse
 from .syncs import Sync as Sync
+from .syncs import SyncBuild as SyncBuild
 from .syncs import SyncCredentials as SyncCredentials
 from .syncs import SyncSpec as SyncSpec
 from .syncs import SyncState as SyncState

@@ -90,6 +90,42 @@ class SyncCredentials:
     registry_logins: StringMap = ()
 
 
+class BuildState(enum.Enum):
+    """The state of a sync's build."""
+
+    RUNNING = 1
+    """A node is building the images, or lets the build wait for an earlier one."""
+    SUCCEEDED = 2
+    """All images were built."""
+    FAILED = 3
+    """The build has failed; only a new commit or a requested run repeats it."""
+    CANCELLED = 4
+    """A newer commit, a pause, or the loss of its node or of the leader has ended the build."""
+
+
+@dataclass(frozen=True, slots=True)
+class SyncBuild:
+    """The build of a commit's changed images.
+
+    Attributes:
+        commit: The commit.
+        state: The build's state.
+        services: The services whose images are built.
+        node: The name of the node that was last asked to build.
+        started_unix_s: When the build began; it identifies the build.
+        finished_unix_s: When the build ended; 0: it has not, or the time is unknown.
+        problem: Why the build has failed, without its output; empty: it has not.
+    """
+
+    commit: str
+    state: BuildState
+    services: tuple[str, ...] = ()
+    node: str = ""
+    started_unix_s: float = 0.0
+    finished_unix_s: float = 0.0
+    problem: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class Sync:
     """A project that follows a git branch, and its status.
@@ -108,6 +144,7 @@ class Sync:
         revision: Store revision of the sync.
         preview_of: The project whose sync created this preview; empty: the sync is not a preview.
         urls: The addresses of a preview's routes, such as "https://login.preview.example.com".
+        build: The latest build. None: the sync has built nothing.
     """
 
     project: str
@@ -123,6 +160,7 @@ class Sync:
     revision: int = 0
     preview_of: str = ""
     urls: tuple[str, ...] = ()
+    build: SyncBuild | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +187,24 @@ class ListSyncsResponse:
 
     header: ResponseHeader = NO_HEADER
     syncs: tuple[Sync, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class GetBuildLogResponse:
+    """A part of a build's log.
+
+    Attributes:
+        header: The response header.
+        build: The latest build. None: the sync has built nothing.
+        text: Whole lines without the values of secrets; from the start, if the cursor is another
+            build's.
+        cursor: The position after `text`.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    build: SyncBuild | None = None
+    text: str = ""
+    cursor: str = ""
 
 
 @dataclass(frozen=True, slots=True)

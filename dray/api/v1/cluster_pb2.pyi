@@ -288,6 +288,38 @@ SYNC_STATE_PAUSED: SyncState.ValueType  # 9
 """A user has paused it."""
 Global___SyncState: _TypeAlias = SyncState  # noqa: Y015
 
+class _BuildState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _BuildStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_BuildState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    BUILD_STATE_UNSPECIFIED: _BuildState.ValueType  # 0
+    """Never sent."""
+    BUILD_STATE_RUNNING: _BuildState.ValueType  # 1
+    """A node is building the images, or lets the build wait for an earlier one."""
+    BUILD_STATE_SUCCEEDED: _BuildState.ValueType  # 2
+    """All images were built."""
+    BUILD_STATE_FAILED: _BuildState.ValueType  # 3
+    """The build has failed; only a new commit or a requested run repeats it."""
+    BUILD_STATE_CANCELLED: _BuildState.ValueType  # 4
+    """A newer commit, a pause, or the loss of its node or of the leader has ended the build."""
+
+class BuildState(_BuildState, metaclass=_BuildStateEnumTypeWrapper):
+    """The state of a sync's build."""
+
+BUILD_STATE_UNSPECIFIED: BuildState.ValueType  # 0
+"""Never sent."""
+BUILD_STATE_RUNNING: BuildState.ValueType  # 1
+"""A node is building the images, or lets the build wait for an earlier one."""
+BUILD_STATE_SUCCEEDED: BuildState.ValueType  # 2
+"""All images were built."""
+BUILD_STATE_FAILED: BuildState.ValueType  # 3
+"""The build has failed; only a new commit or a requested run repeats it."""
+BUILD_STATE_CANCELLED: BuildState.ValueType  # 4
+"""A newer commit, a pause, or the loss of its node or of the leader has ended the build."""
+Global___BuildState: _TypeAlias = BuildState  # noqa: Y015
+
 class _ReleaseState:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -4315,6 +4347,56 @@ class SyncCredentials(_message.Message):
 Global___SyncCredentials: _TypeAlias = SyncCredentials  # noqa: Y015
 
 @_typing.final
+class SyncBuild(_message.Message):
+    """The build of a commit's changed images.
+    python: required=commit,state
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COMMIT_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    STARTED_UNIX_S_FIELD_NUMBER: _builtins.int
+    FINISHED_UNIX_S_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    commit: _builtins.str
+    """The commit."""
+    state: Global___BuildState.ValueType
+    """The build's state."""
+    node: _builtins.str
+    """The name of the node that was last asked to build."""
+    started_unix_s: _builtins.float
+    """When the build began; it identifies the build."""
+    finished_unix_s: _builtins.float
+    """When the build ended; 0: it has not, or the time is unknown."""
+    problem: _builtins.str
+    """Why the build has failed, without its output; empty: it has not."""
+    @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services whose images are built."""
+
+    def __init__(
+        self,
+        *,
+        commit: _builtins.str = ...,
+        state: Global___BuildState.ValueType = ...,
+        services: _abc.Iterable[_builtins.str] | None = ...,
+        node: _builtins.str = ...,
+        started_unix_s: _builtins.float = ...,
+        finished_unix_s: _builtins.float = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "finished_unix_s", b"finished_unix_s", "node", b"node", "problem", b"problem", "services", b"services", "started_unix_s", b"started_unix_s", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SyncBuild: _TypeAlias = SyncBuild  # noqa: Y015
+
+@_typing.final
 class Sync(_message.Message):
     """A project that follows a git branch, and its status.
     python: required=project,spec,state
@@ -4335,6 +4417,7 @@ class Sync(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     PREVIEW_OF_FIELD_NUMBER: _builtins.int
     URLS_FIELD_NUMBER: _builtins.int
+    BUILD_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     state: Global___SyncState.ValueType
@@ -4371,6 +4454,10 @@ class Sync(_message.Message):
     def urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The addresses of a preview's routes, such as "https://login.preview.example.com"."""
 
+    @_builtins.property
+    def build(self) -> Global___SyncBuild:
+        """The latest build. Absent: the sync has built nothing."""
+
     def __init__(
         self,
         *,
@@ -4387,10 +4474,11 @@ class Sync(_message.Message):
         revision: _builtins.int = ...,
         preview_of: _builtins.str = ...,
         urls: _abc.Iterable[_builtins.str] | None = ...,
+        build: Global___SyncBuild | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "deployed_unix_s", b"deployed_unix_s", "drift", b"drift", "head_commit", b"head_commit", "preview_of", b"preview_of", "problems", b"problems", "project", b"project", "revision", b"revision", "spec", b"spec", "state", b"state", "urls", b"urls", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "commit", b"commit", "deployed_unix_s", b"deployed_unix_s", "drift", b"drift", "head_commit", b"head_commit", "preview_of", b"preview_of", "problems", b"problems", "project", b"project", "revision", b"revision", "spec", b"spec", "state", b"state", "urls", b"urls", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4535,6 +4623,76 @@ class ListSyncsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListSyncsResponse: _TypeAlias = ListSyncsResponse  # noqa: Y015
+
+@_typing.final
+class GetBuildLogRequest(_message.Message):
+    """Asks for the log of a sync's latest build. To follow it, repeat the call while the build runs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    CURSOR_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The sync's project."""
+    cursor: _builtins.str
+    """The `cursor` of the last response, to get only what follows it; empty: the whole log."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+        cursor: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor", "header", b"header", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetBuildLogRequest: _TypeAlias = GetBuildLogRequest  # noqa: Y015
+
+@_typing.final
+class GetBuildLogResponse(_message.Message):
+    """A part of a build's log."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    BUILD_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    CURSOR_FIELD_NUMBER: _builtins.int
+    text: _builtins.str
+    """Whole lines without the values of secrets; from the start, if the cursor is another build's."""
+    cursor: _builtins.str
+    """The position after `text`."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def build(self) -> Global___SyncBuild:
+        """The latest build. Absent: the sync has built nothing."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        build: Global___SyncBuild | None = ...,
+        text: _builtins.str = ...,
+        cursor: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "cursor", b"cursor", "header", b"header", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetBuildLogResponse: _TypeAlias = GetBuildLogResponse  # noqa: Y015
 
 @_typing.final
 class PauseSyncRequest(_message.Message):

@@ -255,6 +255,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsResponse.FromString,
                 _registered_method=True)
+        self.GetBuildLog = channel.unary_unary(
+                '/dray.api.v1.ClusterService/GetBuildLog',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetBuildLogRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetBuildLogResponse.FromString,
+                _registered_method=True)
         self.PauseSync = channel.unary_unary(
                 '/dray.api.v1.ClusterService/PauseSync',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PauseSyncRequest.SerializeToString,
@@ -1119,6 +1124,13 @@ class ClusterServiceServicer:
 
     def ListSyncs(self, request, context):
         """Lists the syncs, with their states and drift.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetBuildLog(self, request, context):
+        """Returns the log of a sync's latest build.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2122,6 +2134,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.ListSyncs,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsResponse.SerializeToString,
+            ),
+            'GetBuildLog': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetBuildLog,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetBuildLogRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetBuildLogResponse.SerializeToString,
             ),
             'PauseSync': grpc.unary_unary_rpc_method_handler(
                     servicer.PauseSync,
@@ -3863,6 +3880,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/ListSyncs',
             dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetBuildLog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/GetBuildLog',
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetBuildLogRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetBuildLogResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -147,6 +147,8 @@ class ClusterServiceStub:
     """Keeps a project at what a git branch says."""
     ListSyncs: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListSyncsRequest, _cluster_pb2.ListSyncsResponse]
     """Lists the syncs, with their states and drift."""
+    GetBuildLog: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetBuildLogRequest, _cluster_pb2.GetBuildLogResponse]
+    """Returns the log of a sync's latest build."""
     PauseSync: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PauseSyncRequest, _cluster_pb2.PauseSyncResponse]
     """Pauses or resumes a sync."""
     RunSync: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RunSyncRequest, _cluster_pb2.RunSyncResponse]
@@ -483,6 +485,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Keeps a project at what a git branch says."""
     ListSyncs: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListSyncsRequest, _cluster_pb2.ListSyncsResponse]  # type: ignore[assignment]
     """Lists the syncs, with their states and drift."""
+    GetBuildLog: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetBuildLogRequest, _cluster_pb2.GetBuildLogResponse]  # type: ignore[assignment]
+    """Returns the log of a sync's latest build."""
     PauseSync: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PauseSyncRequest, _cluster_pb2.PauseSyncResponse]  # type: ignore[assignment]
     """Pauses or resumes a sync."""
     RunSync: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RunSyncRequest, _cluster_pb2.RunSyncResponse]  # type: ignore[assignment]
@@ -1080,6 +1084,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.ListSyncsResponse, _abc.Awaitable[_cluster_pb2.ListSyncsResponse]]:
         """Lists the syncs, with their states and drift."""
+
+    @_abc_1.abstractmethod
+    def GetBuildLog(
+        self,
+        request: _cluster_pb2.GetBuildLogRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.GetBuildLogResponse, _abc.Awaitable[_cluster_pb2.GetBuildLogResponse]]:
+        """Returns the log of a sync's latest build."""
 
     @_abc_1.abstractmethod
     def PauseSync(

@@ -27,6 +27,7 @@ from dray.scheduler.features.projects.compose.bundle import ComposeBundle, Loade
 from dray.scheduler.features.projects.compose.bundles import BundleHandlers, format_warnings
 from dray.scheduler.features.projects.pipeline.pipeline import DeployCall
 from dray.scheduler.features.sync.core import changes
+from dray.scheduler.features.sync.core.build_log import BuildLog
 from dray.scheduler.features.sync.core.release import (
     MigrationRunning,
     Release,
@@ -35,14 +36,23 @@ from dray.scheduler.features.sync.core.release import (
 )
 from dray.scheduler.features.sync.core.remote import check_sync, parse_remote
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
-from dray.scheduler.features.sync.core.status import describe_syncs, limit_lines
+from dray.scheduler.features.sync.core.status import describe_build, describe_syncs, limit_lines
 from dray.scheduler.features.sync.core.tree import CommitFiles
 from dray.scheduler.features.sync.git import check_programs
 from dray.scheduler.state.environment import HandlerResult
+from dray.scheduler.store.core.build_records import BuildLogRecord
+from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.events import EventDraft
+from dray.scheduler.store.core.keys import build_log_key
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import DeployNotice, ListSyncsResponse, SyncCredentials, SyncSpec
+from dray.views import (
+    DeployNotice,
+    GetBuildLogResponse,
+    ListSyncsResponse,
+    SyncCredentials,
+    SyncSpec,
+)
 
 _CREDENTIALS_BYTES_MAX: Final = 65_536
 _SALT_BYTES: Final = 16
@@ -60,6 +70,7 @@ class SyncHandlers(Handlers):
         super().__init__(app)
         self.environment = app.environment
         self._bundles = app.get(BundleHandlers)
+        self.build_logs: dict[str, BuildLog] = {}  # of the running builds, by project
 
     # The leader accepts it, since it must be able to run it.
     @Rpc("SetSync", Right.DEPLOY, Routing.LEADER, rules=Rule.GRANTS_ACCESS)
@@ -97,6 +108,23 @@ class SyncHandlers(Handlers):
         state = self._states.current()
         syncs = await asyncio.to_thread(describe_syncs, state, request.project)
         return HandlerResult(ListSyncsResponse(syncs=syncs), state)
+
+    @Rpc("GetBuildLog", Right.READ, Routing.PREFER_LEADER)
+    async def get_build_log(self, request: cluster_pb2.GetBuildLogRequest) -> HandlerResult:
+        """Return the log of a sync's latest build, from the leader's memory while it runs."""
+        state = self._states.current()
+        build = describe_build(changes.find_sync(state.snapshot, request.project))
+        if build is None:
+            return HandlerResult(GetBuildLogResponse(), state)
+        log = self.build_logs.get(request.project)
+        if log is None and (
+            item := (await self.environment.store.get(build_log_key(request.project))).item
+        ):
+            log = BuildLog.from_record(decode_as(item, BuildLogRecord))
+        text, cursor = "", request.cursor
+        if log is not None and log.started_unix_s == build.started_unix_s:
+            text, cursor = log.read(cursor)
+        return HandlerResult(GetBuildLogResponse(build=build, text=text, cursor=cursor), state)
 
     @Rpc("PauseSync", Right.DEPLOY)
     async def pause_sync(self, request: cluster_pb2.PauseSyncRequest) -> HandlerResult:

@@ -27,6 +27,7 @@ from dray.model import (
 from dray.names import NodeId, RequestId, SchedulerId
 from dray.scheduler.store.core import records
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
+from dray.scheduler.store.core.build_records import BuildLogRecord
 from dray.scheduler.store.core.dns_records import DnsZoneRecord, DnsZoneStatus
 from dray.scheduler.store.core.image_records import TagPinsRecord
 from dray.scheduler.store.core.kept_records import KeptTask, ReplacedSlots
@@ -108,6 +109,7 @@ class KeyKind(enum.Enum):
     SYNC = "syncs", 1, records.SyncRecord, "syncs"
     # Not below "syncs": an older leader would deploy a preview without its isolation.
     PREVIEW = "previews", 1, records.SyncRecord, "syncs"
+    BUILD_LOG = "build-logs", 1, BuildLogRecord
     TAKEOVER = "takeovers", 1, Takeover, "takeovers"
     TAG_PINS = "tag-pins", 1, TagPinsRecord, "tag_pins", str, attrgetter("all_pins")
     BACKUP_TARGET = "backup-targets", 1, BackupTargetRecord, "backup_targets"
@@ -234,6 +236,11 @@ def preview_key(project: str) -> str:
 def sync_record_key(sync: records.SyncRecord) -> str:
     """Return the key of a `SyncRecord`, which may be a preview's."""
     return preview_key(sync.project) if sync.preview else sync_key(sync.project)
+
+
+def build_log_key(project: str) -> str:
+    """Return the key of a sync's `BuildLogRecord`."""
+    return _build_key(KeyKind.BUILD_LOG, (project,))
 
 
 def takeover_key(project: str) -> str:

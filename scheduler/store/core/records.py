@@ -24,6 +24,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
+from dray.scheduler.store.core.build_records import SyncImage
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.preview_records import PreviewBranch, PreviewOrigin
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
@@ -33,6 +34,7 @@ from dray.views import (
     RebalanceGoal,
     RebalanceSettings,
     RolloutState,
+    SyncBuild,
     SyncSpec,
 )
 
@@ -786,6 +788,8 @@ class SyncRecord:
         rolled_back_commits: Commits that are not retried, oldest first; at most 100.
         preview: Set if another sync created it for a branch.
         branches: The branches that match `spec.previews`, with or without a preview; at most 500.
+        build: The latest build, if there was one.
+        images: For each image name, the newest build and the deployed one.
     """
 
     project: str
@@ -806,6 +810,8 @@ class SyncRecord:
     rolled_back_commits: tuple[str, ...] = ()
     preview: PreviewOrigin | None = None
     branches: tuple[PreviewBranch, ...] = ()
+    build: SyncBuild | None = None
+    images: tuple[SyncImage, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

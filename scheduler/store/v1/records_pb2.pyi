@@ -2246,6 +2246,74 @@ class PreviewBranch(_message.Message):
 Global___PreviewBranch: _TypeAlias = PreviewBranch  # noqa: Y015
 
 @_typing.final
+class SyncImage(_message.Message):
+    """An image that a sync has built."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IMAGE_FIELD_NUMBER: _builtins.int
+    INPUTS_FIELD_NUMBER: _builtins.int
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    CONTENT_FIELD_NUMBER: _builtins.int
+    PLATFORM_FIELD_NUMBER: _builtins.int
+    image: _builtins.str
+    """Its name in the files."""
+    inputs: _builtins.bytes
+    """Salted digest of all that it was built from."""
+    reference: _builtins.str
+    """Its name by content."""
+    content: _builtins.str
+    """The digest of its content."""
+    platform: _builtins.str
+    """Its platform, such as "linux/amd64"."""
+    def __init__(
+        self,
+        *,
+        image: _builtins.str = ...,
+        inputs: _builtins.bytes = ...,
+        reference: _builtins.str = ...,
+        content: _builtins.str = ...,
+        platform: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "image", b"image", "inputs", b"inputs", "platform", b"platform", "reference", b"reference"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SyncImage: _TypeAlias = SyncImage  # noqa: Y015
+
+@_typing.final
+class BuildLogRecord(_message.Message):
+    """The end of the log of a sync's latest finished build."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STARTED_UNIX_S_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    COMPRESSED_FIELD_NUMBER: _builtins.int
+    started_unix_s: _builtins.float
+    """When that build began."""
+    offset: _builtins.int
+    """The number of characters before those that are kept."""
+    compressed: _builtins.bytes
+    """The text, compressed with zlib; at most 24 KiB."""
+    def __init__(
+        self,
+        *,
+        started_unix_s: _builtins.float = ...,
+        offset: _builtins.int = ...,
+        compressed: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compressed", b"compressed", "offset", b"offset", "started_unix_s", b"started_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BuildLogRecord: _TypeAlias = BuildLogRecord  # noqa: Y015
+
+@_typing.final
 class SyncRecord(_message.Message):
     """A project that follows a git branch."""
 
@@ -2269,6 +2337,8 @@ class SyncRecord(_message.Message):
     ROLLED_BACK_COMMITS_FIELD_NUMBER: _builtins.int
     PREVIEW_FIELD_NUMBER: _builtins.int
     BRANCHES_FIELD_NUMBER: _builtins.int
+    BUILD_FIELD_NUMBER: _builtins.int
+    IMAGES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     request_id: _builtins.bytes
@@ -2315,6 +2385,14 @@ class SyncRecord(_message.Message):
     def branches(self) -> _containers.RepeatedCompositeFieldContainer[Global___PreviewBranch]:
         """The branches that match `spec.previews`, with or without a preview; at most 500."""
 
+    @_builtins.property
+    def build(self) -> _cluster_pb2.SyncBuild:
+        """The latest build, if there was one."""
+
+    @_builtins.property
+    def images(self) -> _containers.RepeatedCompositeFieldContainer[Global___SyncImage]:
+        """For each image name, the newest build and the deployed one."""
+
     def __init__(
         self,
         *,
@@ -2336,10 +2414,12 @@ class SyncRecord(_message.Message):
         rolled_back_commits: _abc.Iterable[_builtins.str] | None = ...,
         preview: Global___PreviewOrigin | None = ...,
         branches: _abc.Iterable[Global___PreviewBranch] | None = ...,
+        build: _cluster_pb2.SyncBuild | None = ...,
+        images: _abc.Iterable[Global___SyncImage] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["deployment", b"deployment", "preview", b"preview", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "deployment", b"deployment", "preview", b"preview", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "credentials", b"credentials", "deployment", b"deployment", "finished_run", b"finished_run", "forced_run", b"forced_run", "head_commit", b"head_commit", "is_paused", b"is_paused", "preview", b"preview", "problem", b"problem", "project", b"project", "request_id", b"request_id", "requested_run", b"requested_run", "rolled_back_commits", b"rolled_back_commits", "salt", b"salt", "sealed_by", b"sealed_by", "spec", b"spec", "user", b"user", "user_created_unix_s", b"user_created_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "build", b"build", "credentials", b"credentials", "deployment", b"deployment", "finished_run", b"finished_run", "forced_run", b"forced_run", "head_commit", b"head_commit", "images", b"images", "is_paused", b"is_paused", "preview", b"preview", "problem", b"problem", "project", b"project", "request_id", b"request_id", "requested_run", b"requested_run", "rolled_back_commits", b"rolled_back_commits", "salt", b"salt", "sealed_by", b"sealed_by", "spec", b"spec", "user", b"user", "user_created_unix_s", b"user_created_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

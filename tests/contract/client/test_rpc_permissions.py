@@ -50,6 +50,7 @@ TABLE = {
     "ListTasks": f"{READERS} tenant node",
     "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "
     "ListProtectedVolumes ListReplicatedVolumes ListProblems ListRisks ListReleases Wait "
+    "GetBuildLog "
     "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
         f"{READERS} tenant"
     ),

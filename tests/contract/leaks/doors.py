@@ -39,7 +39,7 @@ RESPONDING_RPCS = """
     RetireSecretsKeys RevertProject RevertService RotateGossipKey RotateSecretsKey RunService
     RunSync ScaleServices SetAlertTarget SetNetworkEncryption SetSecret SetSync SetTagPins
     SnapshotProject StreamLogs TearDownProject TestAlertTarget UpdateCluster UpdateEntry UpdateNode
-    UpdateProtection UpdateRebalancing UpdateWeb Wait Watch
+    UpdateProtection UpdateRebalancing UpdateWeb Wait Watch GetBuildLog
 """
 REFUSING_RPCS = """
     AddDnsNames BackUpCluster BackUpVolume CancelVolumeOperation CopyFromTask CopyToTask CopyVolume

@@ -18,7 +18,7 @@ from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import sync_key, sync_record_key
+from dray.scheduler.store.core.keys import build_log_key, sync_key, sync_record_key
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put
@@ -63,6 +63,7 @@ def set_sync(
             salt=old.salt,
             is_paused=old.is_paused,
             deployment=old.deployment,
+            images=old.images,
             rolled_back_commits=old.rolled_back_commits,
         )
     return _draft_write(snapshot, project, request_run(sync), call, views.SetSyncResponse())
@@ -85,14 +86,14 @@ def refuse_implicit_user_change(snapshot: Snapshot, project: str, call: WriteCon
 
 def pause_sync(snapshot: Snapshot, project: str, call: WriteContext, *, is_paused: bool) -> Draft:
     """Pause a sync, which drops a requested `force`; or resume it with a run."""
-    sync = replace(_find_sync(snapshot, project), is_paused=is_paused)
+    sync = replace(find_sync(snapshot, project), is_paused=is_paused)
     sync = replace(sync, forced_run=0) if is_paused else request_run(sync)
     return _draft_write(snapshot, project, sync, call, views.PauseSyncResponse())
 
 
 def run_sync(snapshot: Snapshot, project: str, call: WriteContext, *, force: bool) -> Draft:
     """Request a run; it is stored, so it survives a leader change."""
-    sync = request_run(_find_sync(snapshot, project))
+    sync = request_run(find_sync(snapshot, project))
     if sync.is_paused:
         raise FailedPrecondition(
             f"the sync of {project} is paused", hint=f"run `dray sync resume {project}`"
@@ -105,7 +106,7 @@ def run_sync(snapshot: Snapshot, project: str, call: WriteContext, *, force: boo
 def remove_sync(snapshot: Snapshot, project: str, call: WriteContext) -> Draft:
     """Remove a sync, even an unreadable one, and leave its project as it is."""
     if sync_key(check_project_name(project)) not in snapshot.damaged:
-        _find_sync(snapshot, project)
+        find_sync(snapshot, project)
     return _draft_write(snapshot, project, None, call, views.RemoveSyncResponse())
 
 
@@ -121,7 +122,8 @@ def compare_unchanged(snapshot: Snapshot, key: str) -> Compare:
     )
 
 
-def _find_sync(snapshot: Snapshot, project: str) -> SyncRecord:
+def find_sync(snapshot: Snapshot, project: str) -> SyncRecord:
+    """Return a project's sync, or raise NotFound."""
     sync = snapshot.syncs.get(check_project_name(project))
     if sync is None:
         raise NotFound(f"project {project} has no sync", hint="see `dray sync ls`")
@@ -134,7 +136,8 @@ def _draft_write(
     key = sync_record_key(sync) if sync else sync_key(project)
     check_revision(f"the sync of {project}", call.if_revision, snapshot.mod_revisions.get(key, 0))
     syncs = {name: other for name, other in {**snapshot.syncs, project: sync}.items() if other}
-    operation = Delete(key) if sync is None else Put(key, encode(sync))
+    removal = (Delete(key), Delete(build_log_key(project)))
+    operations = removal if sync is None else (Put(key, encode(sync)),)
     return Draft(
-        (compare_unchanged(snapshot, key),), (operation,), replace(snapshot, syncs=syncs), reply
+        (compare_unchanged(snapshot, key),), operations, replace(snapshot, syncs=syncs), reply
     )

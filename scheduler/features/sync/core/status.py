@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from dray.cluster.problem_kinds import ProblemKind
@@ -16,7 +17,7 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.store.core.keys import KeyKind, parse_key, sync_record_key
 from dray.scheduler.store.core.records import SyncRecord
-from dray.views import Problem, RolloutState, Sync, SyncSpec, SyncState
+from dray.views import BuildState, Problem, RolloutState, Sync, SyncBuild, SyncSpec, SyncState
 
 _LINES_MAX: Final = 20
 _TEXT_BYTES_MAX: Final = 1_000
@@ -43,6 +44,13 @@ def describe_syncs(state: ClusterState, project: str = "") -> tuple[Sync, ...]:
         if key is not None and key.kind is KeyKind.SYNC and project in ("", key.parts[0])
     )
     return tuple(sorted(syncs, key=lambda sync: sync.project))
+
+
+def describe_build(sync: SyncRecord) -> SyncBuild | None:
+    """Return a sync's latest build. A pause stops the worker, which then stores nothing."""
+    if sync.is_paused and sync.build and sync.build.state is BuildState.RUNNING:
+        return replace(sync.build, state=BuildState.CANCELLED)
+    return sync.build
 
 
 def limit_text(text: str) -> str:
@@ -99,6 +107,7 @@ def _describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
         limit_lines(drift),
         deployment.warnings if deployment else (),
         snapshot.mod_revisions.get(sync_record_key(sync), 0),
+        build=describe_build(sync),
     )
 
 
