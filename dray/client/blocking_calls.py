@@ -33,6 +33,7 @@ class BlockingCalls(BlockingCore):
     fetch_image = wrap_stream(Client.fetch_image)
     fork_volume = wrap_stream(Client.fork_volume)
     get_authority = wrap_call(Client.get_authority)
+    get_build_log = wrap_call(Client.get_build_log)
     get_cluster_info = wrap_call(Client.get_cluster_info)
     get_config = wrap_call(Client.get_config)
     get_daemon_logs = wrap_call(Client.get_daemon_logs)

@@ -651,6 +651,11 @@ class Client(
         request = cluster_pb2.ListSyncsRequest(project=project)
         return await self._call(request, views.ListSyncsResponse)
 
+    async def get_build_log(self, project: str, cursor: str = "") -> views.GetBuildLogResponse:
+        """Return the log of a sync's latest build, or what follows the last response's cursor."""
+        request = cluster_pb2.GetBuildLogRequest(project=project, cursor=cursor)
+        return await self._call(request, views.GetBuildLogResponse)
+
     async def pause_sync(
         self, project: str, write: Write = DEFAULT_WRITE, *, is_paused: bool = True
     ) -> views.PauseSyncResponse:
