@@ -110,6 +110,7 @@ def register(file: FileDescriptor) -> None:
 
 register(node_pb2.DESCRIPTOR)
 register(backup_pb2.DESCRIPTOR)
+register(build_pb2.DESCRIPTOR)
 
 
 def to_bytes(value: object) -> bytes:
