@@ -61,6 +61,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.names import check_project_name, check_service_name
+from dray.response_warnings import receive_warnings
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, swarm_service_id, swarm_service_name
 from dray.utils.polling import poll
 from dray.views import Service
@@ -119,9 +120,12 @@ class WriteHandlers:
                 )
                 wanted = await self._add_subnet_warnings(client, wanted, names)
                 wanted = restart_unhealthy_at_once(wanted)
-                if applied := await self._try_apply_service(client, stored, wanted, auth):
+                with receive_warnings() as warnings:
+                    applied = await self._try_apply_service(client, stored, wanted, auth)
+                if applied is not None:
                     api_id = swarm_service_id(project_key.project, project_key.key)
-                    return json_reply({"ID": api_id, "Warnings": applied.warnings or None}, 201)
+                    shown = [*applied.warnings, *warnings] or None
+                    return json_reply({"ID": api_id, "Warnings": shown}, 201)
         raise RevisionConflict(_OUT_OF_SEQUENCE_MESSAGE)
 
     async def update_service(self, target: Route, body: bytes, auth: str) -> HandlerResult:
@@ -134,13 +138,14 @@ class WriteHandlers:
             for _ in range(_CONFLICT_ATTEMPTS_MAX):
                 latest = await self._read_handlers.find_service(client, target.object_name)
                 _check_object_version(target, latest.record.revision)
-                if is_rollback:
-                    await self._roll_back(client, latest)
-                    return json_reply({"Warnings": None})
-                async with self._get_project_lock(latest.record.project):
-                    wanted = await self._try_update_service(client, latest, request, auth)
+                with receive_warnings() as warnings:
+                    if is_rollback:
+                        await self._roll_back(client, latest)
+                        return json_reply({"Warnings": warnings or None})
+                    async with self._get_project_lock(latest.record.project):
+                        wanted = await self._try_update_service(client, latest, request, auth)
                 if wanted is not None:
-                    return json_reply({"Warnings": wanted.warnings or None})
+                    return json_reply({"Warnings": [*wanted.warnings, *warnings] or None})
         raise RevisionConflict(_OUT_OF_SEQUENCE_MESSAGE)
 
     async def _add_subnet_warnings(
@@ -203,10 +208,10 @@ class WriteHandlers:
         *,
         is_forced: bool = False,
     ) -> ServiceRequest | None:
-        """Apply a service, and add the cluster's warnings; None after a concurrent change."""
+        """Apply a service, and return it; None after a concurrent change."""
         image = wanted.service.task.container.image.reference
         try:
-            response = await client.apply_project(
+            await client.apply_project(
                 wanted.project,
                 Write(if_revision=stored.project.revision if stored else 0),
                 registry_credentials=parse_registry_auth_header(auth, image),
@@ -215,7 +220,7 @@ class WriteHandlers:
             )
         except RevisionConflict:
             return None
-        return replace(wanted, warnings=(*wanted.warnings, *response.header.warnings))
+        return wanted
 
     async def remove_service(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a service; removing a stack's last one removes the stack, but not its data."""

@@ -60,8 +60,8 @@ class NodeRegistration(Protocol):
     async def list_replicated_volumes(self) -> Sequence[str]:
         """Return the replicated volumes that have yet to move away."""
 
-    async def remove(self, *, keep_data: bool) -> Sequence[str]:
-        """Remove the node, which may be removed already; return warnings about lost data."""
+    async def remove(self, *, keep_data: bool) -> None:
+        """Remove the node, which may be removed already."""
 
 
 class EtcdMembership(Protocol):
@@ -116,8 +116,7 @@ class LeaveActions:
         report_progress: Prints progress.
         list_local_data: Names the data on this host that the cluster may still need; None: it
             needs none, as on a clone.
-        remove_node_by_force: Removes the node without checks, and returns warnings; None: the host
-            has no node.
+        remove_node_by_force: Removes the node without checks; None: the host has no node.
         node_name: For the command that removes the node later.
     """
 
@@ -129,7 +128,7 @@ class LeaveActions:
     remove_files: Callable[[], None]
     report_progress: Callable[[str], None]
     list_local_data: Callable[[], Awaitable[Sequence[str]]] | None = None
-    remove_node_by_force: Callable[[], Awaitable[Sequence[str]]] | None = None
+    remove_node_by_force: Callable[[], Awaitable[None]] | None = None
     node_name: str = "NODE"
 
 
@@ -185,9 +184,7 @@ async def leave_cluster(actions: LeaveActions, options: LeaveOptions) -> Cleanup
         DeadlineExceeded: Tasks are still here; the node stays drained.
         DrayError: A step failed; the command can be retried.
     """
-    remove = _remove_node_by_force(actions) if options.is_forced else _remove_node(actions, options)
-    for warning in await remove:
-        actions.report_progress(f"warning: {warning}")
+    await (_remove_node_by_force(actions) if options.is_forced else _remove_node(actions, options))
     if actions.etcd_membership is not None:
         await _leave_etcd(
             actions.etcd_membership, actions.report_progress, is_forced=options.is_forced
@@ -202,29 +199,30 @@ async def leave_cluster(actions: LeaveActions, options: LeaveOptions) -> Cleanup
     return result
 
 
-async def _remove_node(actions: LeaveActions, options: LeaveOptions) -> Sequence[str]:
-    """Check, drain and remove the node; return warnings."""
+async def _remove_node(actions: LeaveActions, options: LeaveOptions) -> None:
+    """Check, drain and remove the node."""
     await check_can_leave(actions, options)
     if (registry := actions.node_registration) is None:
-        return ()
+        return
     await registry.drain()
     await wait_until_drained(registry, options.timeout_s, actions.report_progress)
-    return await registry.remove(keep_data=not options.removes_volumes)
+    await registry.remove(keep_data=not options.removes_volumes)
 
 
-async def _remove_node_by_force(actions: LeaveActions) -> Sequence[str]:
-    """Try to remove the node; return warnings."""
+async def _remove_node_by_force(actions: LeaveActions) -> None:
+    """Try to remove the node."""
     if actions.remove_node_by_force is None:
-        return ()
+        return
     try:
         async with asyncio.timeout(FORCED_REMOVAL_TIMEOUT_S):
-            return await actions.remove_node_by_force()
+            await actions.remove_node_by_force()
+        return
     except TimeoutError:
         reason = f"it did not respond within {FORCED_REMOVAL_TIMEOUT_S:g} s"
     except DrayError as error:
         reason = error.message
     hint = f"If other managers remain, run there: dray node rm {actions.node_name}"
-    return [f"the cluster may still list this node: {reason}. {hint}"]
+    actions.report_progress(f"warning: the cluster may still list this node: {reason}. {hint}")
 
 
 async def _leave_etcd(

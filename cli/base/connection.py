@@ -1,4 +1,4 @@
-"""Connects a command to the cluster, runs its calls and prints the warnings in the responses."""
+"""Connects a command to the cluster, and runs its calls."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ from dray.names import TaskId
 
 if TYPE_CHECKING:
     from dray.cli.base.settings import CliSettings
-    from dray.views import ResponseHeader
 
 NODE_SETTINGS_PATH: Final = "/etc/dray/node.toml"
 
@@ -106,7 +105,7 @@ def _require_cluster(settings: CliSettings) -> None:
 
 
 def call_cluster[T](context: Caller, question: Callable[[Client], Awaitable[T]]) -> T:
-    """Run one call with a new client and event loop, and print the response's warnings.
+    """Run one call with a new client and event loop.
 
     Raises:
         DrayError: The call was refused, or no scheduler responded.
@@ -119,13 +118,4 @@ def call_cluster[T](context: Caller, question: Callable[[Client], Awaitable[T]])
 
     asyncio.run(run())
     (response,) = responses
-    print_warnings(context, getattr(response, "header", None))
     return response
-
-
-def print_warnings(context: Caller, header: ResponseHeader | None) -> None:
-    """Print the warnings in a response header."""
-    if header is None:
-        return
-    for warning in header.warnings:
-        context.warn(warning if warning.startswith("note: ") else f"warning: {warning}")

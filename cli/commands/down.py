@@ -189,7 +189,6 @@ async def _remove_project_and_wait(
     *,
     flags: str,
 ) -> ExitCode:
-    from dray.cli.base.connection import print_warnings
     from dray.cli.workflows.storage.cleanup import (
         find_unreachable_holders,
         has_kept_data,
@@ -216,7 +215,6 @@ async def _remove_project_and_wait(
                 f"note: without {flags}, -v keeps the volumes that no active service uses: "
                 f"{kept}; `dray volume rm` removes them"
             )
-    print_warnings(context, reply.header)
     if args.detach:
         print(f"project {project}: stopping {pluralize(reply.tasks, 'task')}", file=context.out)
         return ExitCode.CONVERGED

@@ -164,7 +164,7 @@ def _enable_ingress(args: argparse.Namespace, context: Context) -> int:
 
 
 async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
-    from dray.cli.base.connection import open_client, print_warnings
+    from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.ingress.auto_enable import clear_on_demand_label
     from dray.cli.workflows.ingress.certificate_renewal import warn_of_kept_certificates
@@ -198,7 +198,6 @@ async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme
             options=setup.options,
         )
         reply = await client.apply_project(project)
-        print_warnings(context, reply.header)
         await clear_on_demand_label(client)
         await warn_of_kept_certificates(client, context, acme)
         view = ChangesView(project.name, reply.revision, reply.services)

@@ -93,7 +93,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.base.connection import open_client, print_warnings
+    from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.wait.converged import report_changes_and_wait
 
@@ -101,7 +101,6 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
     async with open_client(context) as client:
         write = Write(dry_run=args.dry_run)
         reply = await client.revert_service(name.project, name.service, args.revision, write)
-        print_warnings(context, reply.header)
         if reply.to_revision and reply.service:  # an older scheduler does not name it
             is_unchanged = reply.service.kind is ChangeKind.UNCHANGED
             target = f"revision {reply.to_revision}"
@@ -134,7 +133,7 @@ async def _revert_directories(client: Client, context: Context, before: ProjectS
 
 
 async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.base.connection import open_client, print_warnings
+    from dray.cli.base.connection import open_client
     from dray.cli.terminal.confirm import require_confirmation
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.storage.fork_and_revert import revert_with_data
@@ -162,7 +161,6 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
             is_unchanged, commit = reply.is_unchanged, reply.commit
             if before and not args.dry_run and any(volume.local for volume in before.volumes):
                 await _revert_directories(client, context, before)
-        print_warnings(context, reply.header)
         if reply.to_release:  # an older scheduler does not name it
             origin = f", commit {format_commit(commit, with_subject=True)}" if commit else ""
             target = f"release {reply.to_release}{origin}"

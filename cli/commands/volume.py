@@ -454,7 +454,7 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
 
 
 async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.base.connection import open_client, print_warnings
+    from dray.cli.base.connection import open_client
     from dray.cli.core.storage_pruning import volume_display_name
     from dray.cli.terminal.transfer_progress import TransferDisplay
     from dray.cli.workflows.diagnostics.changed_files import list_volume_warnings
@@ -495,7 +495,6 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
             async for reply in replies:
                 display.show(reply.progress)
         print(f"{args.volume} is on {args.target} now", file=context.out, flush=True)
-        print_warnings(context, reply.header)
         await warn_of_split(client, context, volume.project, args.target)
     return ExitCode.CONVERGED
 

@@ -40,11 +40,12 @@ from dray.cli.dashboard.core.usage import service_key
 from dray.cli.workflows.diagnostics.changed_files import list_drain_warnings
 from dray.cli.workflows.storage.cleanup import execute_prune_plans, fetch_needed_images
 from dray.cli.workflows.storage.inventory import fetch_inventory
-from dray.cli.workflows.wait.drained import describe_staying_tasks
+from dray.cli.workflows.wait.drained import describe_staying_tasks, list_shutdown_warnings
 from dray.client import Client, Write
 from dray.cluster.revisions import may_have_served_traffic
 from dray.errors import FailedPrecondition
 from dray.model import Availability, ServiceKey
+from dray.response_warnings import report_warnings
 from dray.views import PlannedAction, Service, ServiceAction, StorageRemoval
 
 _DRY_RUN = Write(dry_run=True)
@@ -54,6 +55,8 @@ async def preview_change(
     change: ClusterChange, client: Client, services: Mapping[str, Service]
 ) -> Confirmation:
     """Dry-run a change, and return the confirmation prompt that describes its effect.
+
+    Its warnings go to the caller's `receive_warnings`.
 
     Args:
         services: The services as they are, by their keys.
@@ -106,9 +109,7 @@ async def _preview_revert(change: RevertService, client: Client) -> Confirmation
         for record in kept
         if record.revision == change.revision
     )
-    prompt = revert_confirmation(change, reply.service, is_proven=is_proven)
-    warnings = (f"Warning: {warning}" for warning in reply.header.warnings)
-    return replace(prompt, detail_lines=(*warnings, *prompt.detail_lines))
+    return revert_confirmation(change, reply.service, is_proven=is_proven)
 
 
 async def _preview_availability(change: SetAvailability, client: Client) -> Confirmation:
@@ -118,8 +119,10 @@ async def _preview_availability(change: SetAvailability, client: Client) -> Conf
         reply = await client.update_node(node, _DRY_RUN, availability=change.availability)
         actions += reply.actions
         if change.availability is Availability.DRAIN:
-            staying += (await describe_staying_tasks(client, node), *reply.header.warnings)
-            staying += await list_drain_warnings(client, node)
+            staying.append(await describe_staying_tasks(client, node))
+            report_warnings(await list_drain_warnings(client, node))
+    if change.availability is Availability.DRAIN:
+        report_warnings(await list_shutdown_warnings(client, change.nodes))
     return availability_confirmation(change, actions, [text for text in staying if text])
 
 

@@ -41,6 +41,7 @@ from dray.errors import (
     Unavailable,
 )
 from dray.model import Event, ProjectSpec, ServiceKey
+from dray.response_warnings import receive_warnings
 from dray.views import LogQuery, UsageHistory, UsageQuery, WatchKind
 
 if TYPE_CHECKING:
@@ -170,7 +171,8 @@ async def _reload_periodically(
     """
     while True:
         try:
-            page.notice, page.load_error = await load(), ""
+            with receive_warnings() as warnings:  # those of earlier loads may no longer hold
+                page.notice, page.load_error, page.warnings = await load(), "", warnings
         except DrayError as error:
             if not error.retryable:
                 raise

@@ -44,6 +44,7 @@ from dray.cli.tui.core.state import Explanation
 from dray.client import Client
 from dray.clock import Clock, SystemClock
 from dray.errors import DrayError
+from dray.response_warnings import receive_warnings
 from dray.views import ExecStart, TaskTarget
 
 REFRESH_INTERVAL_S: Final = 0.5  # for cluster changes; keys redraw immediately
@@ -315,12 +316,17 @@ class ClusterApp(App[None]):
         """Run work in the background; show a failure on `page` if given, else in the footer.
 
         It cancels earlier work of its group, except in the group "change", whose work always
-        completes.
+        completes. The warnings of its calls are shown in the footer.
         """
 
         async def run() -> None:
             try:
-                await work
+                with receive_warnings(lambda _: self.canvas.schedule_redraw()) as warnings:
+                    if page is not None:
+                        page.warnings = warnings
+                    else:
+                        self._session.response_warnings[group] = warnings
+                    await work
             except DrayError as error:
                 if page is not None:
                     page.load_error = str(error)

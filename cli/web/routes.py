@@ -8,7 +8,9 @@ gets its client from `get_caller` and keeps nothing between requests.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import json
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing
 from importlib.resources import files
 from typing import Final
 
@@ -28,6 +30,7 @@ from dray.cli.web.rendering import render
 from dray.cli.web.shell import relay_shell
 from dray.cli.web.volume_actions import VolumeAction, preview_volume_action, start_volume_action
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, Unavailable
+from dray.response_warnings import label_warning, receive_warnings
 from dray.utils.timeouts import cancel_and_wait
 
 PANEL_TIMEOUT_S: Final = 60.0
@@ -95,7 +98,8 @@ async def _get_panel(request: Request) -> Response:
         raise HTTPException(404)
     sources, identity, permission_cache = get_caller(request)
     selection = parse_selection(request.query_params)
-    values = await _load_panel(name, sources, selection)
+    with receive_warnings() as warnings:
+        values = await _load_panel(name, sources, selection)
     projects = (selection.project, *values.get(ACTION_PROJECTS, ()))
     shared = {
         "selection": selection,
@@ -103,33 +107,64 @@ async def _get_panel(request: Request) -> Response:
         "identity": identity,
         "may": (await permission_cache.fetch(sources, projects)).allows,
     }
-    return HTMLResponse(render(f"panels/{name}.html", {**shared, **values}))
+    return HTMLResponse(
+        _render_warnings(warnings) + render(f"panels/{name}.html", {**shared, **values})
+    )
+
+
+def _render_warnings(warnings: Sequence[str]) -> str:
+    labelled = list(map(label_warning, warnings))
+    return render("warnings.html", {"warnings": labelled})
 
 
 async def _preview_action(request: Request) -> Response:
     action, sources = request.path_params["name"], get_caller(request).sources
     change = parse_change(action, request.query_params)
     pinned: Mapping[str, str] = {}
-    if isinstance(change, VolumeAction):
-        title, lines, pinned = await preview_volume_action(change, sources.client)
-    else:
-        prompt = await preview_change(change, sources.client, sources.cluster.displayed.services)
-        title, lines = prompt.title, prompt.detail_lines
+    with receive_warnings() as warnings:
+        if isinstance(change, VolumeAction):
+            title, lines, pinned = await preview_volume_action(change, sources.client)
+        else:
+            prompt = await preview_change(
+                change, sources.client, sources.cluster.displayed.services
+            )
+            title, lines = prompt.title, prompt.detail_lines
     values = {"action": action, "title": title, "lines": lines, "pinned": pinned}
-    return HTMLResponse(render("confirmation.html", values))
+    return HTMLResponse(render("confirmation.html", values) + _render_warnings(warnings))
 
 
 async def _apply_action(request: Request) -> Response:
     """Respond once the cluster has stored the change; a disconnect does not cancel a handler."""
     change = parse_change(request.path_params["name"], request.query_params)
     client, cluster, _ = get_caller(request).sources
-    if isinstance(change, VolumeAction):
-        reports = await start_volume_action(change, client)
-        return StreamingResponse(reports, media_type="application/x-ndjson")
-    if isinstance(change, StartServices):  # only what is still stopped
-        change = (await preview_change(change, client, cluster.displayed.services)).change
-    await apply_change(change, client)
-    return Response(status_code=204)
+    with receive_warnings() as warnings:
+        if isinstance(change, VolumeAction):
+            reports = _encode_reports(await start_volume_action(change, client), warnings)
+            return StreamingResponse(reports, media_type="application/x-ndjson")
+        if isinstance(change, StartServices):  # only what is still stopped
+            change = (await preview_change(change, client, cluster.displayed.services)).change
+        await apply_change(change, client)
+    if not warnings:
+        return Response(status_code=204)
+    return Response(_encode_report("accepted", "", warnings), media_type="application/x-ndjson")
+
+
+async def _encode_reports(
+    reports: AsyncGenerator[tuple[str, str]], warnings: list[str]
+) -> AsyncGenerator[str]:
+    """Yield an operation's reports, each with all warnings so far."""
+    async with aclosing(reports):
+        while True:
+            with receive_warnings(warnings.append):
+                report = await anext(reports, None)
+            if report is None:
+                return
+            yield _encode_report(*report, warnings)
+
+
+def _encode_report(state: str, text: str, warnings: Sequence[str]) -> str:
+    html = _render_warnings(list(dict.fromkeys(warnings)))
+    return json.dumps({"state": state, "text": text, "warnings": html}) + "\n"
 
 
 async def _get_page(request: Request) -> Response:

@@ -5,7 +5,6 @@ The cluster stores such an operation and finishes it by itself. The browser only
 
 from __future__ import annotations
 
-import json
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -74,10 +73,12 @@ async def preview_volume_action(action: VolumeAction, client: Client) -> Preview
     return Preview(f"Restore {name}", tuple(lines), {"node": plan.node})
 
 
-async def start_volume_action(action: VolumeAction, client: Client) -> AsyncGenerator[str]:
-    """Have the cluster store an operation; return the reports about it, as lines of JSON.
+async def start_volume_action(
+    action: VolumeAction, client: Client
+) -> AsyncGenerator[tuple[str, str]]:
+    """Have the cluster store an operation; return the reports about it.
 
-    Each has a `state` and a `text`. The last one's state is "done", "failed" or "unknown".
+    Each is a state and a text. The last one's state is "done", "failed" or "unknown".
 
     Raises:
         DrayError: It was refused.
@@ -99,10 +100,9 @@ def _restore(
     return client.restore_volume(action.project, action.volume, selection, write, node=action.node)
 
 
-async def _report(action: VolumeAction, first: _Reply, replies: _Replies) -> AsyncGenerator[str]:
-    def encode(state: str, text: str) -> str:
-        return json.dumps({"state": state, "text": text}) + "\n"
-
+async def _report(
+    action: VolumeAction, first: _Reply, replies: _Replies
+) -> AsyncGenerator[tuple[str, str]]:
     results: list[str] = []
     reply: _Reply | None = first
     try:
@@ -112,11 +112,10 @@ async def _report(action: VolumeAction, first: _Reply, replies: _Replies) -> Asy
                     results.append(f"the replaced data is in {format_backup(saved.backup)}")
                 elif saved is not None:
                     results += filter(None, (format_saved(saved), saved.warning))
-                results += reply.header.warnings
-                yield encode("running", format_progress(reply.progress) if reply.progress else "")
+                yield "running", format_progress(reply.progress) if reply.progress else ""
                 reply = await anext(replies, None)
     except DrayError as error:
         is_broken = error.retryable or error.code in _STREAM_ERROR_CODES
-        yield encode("unknown" if is_broken else "failed", str(error))
+        yield "unknown" if is_broken else "failed", str(error)
     else:
-        yield encode("done", "; ".join(results))
+        yield "done", "; ".join(results)

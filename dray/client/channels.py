@@ -30,6 +30,7 @@ from dray.errors import (
     Unavailable,
     Unimplemented,
 )
+from dray.response_warnings import report_warnings
 from dray.retry import retry
 from dray.tls import Tls, client_channel
 from dray.utils.backoff import Backoff
@@ -229,7 +230,7 @@ class Channels:
         call: Any = self._channels[index].unary_unary(
             _RPC_PATH_PREFIX + method,
             request_serializer=_serialize,
-            response_deserializer=reply_type.FromString,
+            response_deserializer=partial(_deserialize, reply_type),
         )
         try:
             reply = await self._await_reply(call(request, timeout=timeout_s), index)
@@ -301,7 +302,7 @@ class Channels:
         open_call: Any = self._channels[index].unary_stream(
             _RPC_PATH_PREFIX + method,
             request_serializer=_serialize,
-            response_deserializer=reply_type.FromString,
+            response_deserializer=partial(_deserialize, reply_type),
         )
         call = open_call(request, timeout=timeout_s)
         try:
@@ -411,7 +412,7 @@ class Channels:
         call = open_call(
             _RPC_PATH_PREFIX + method,
             request_serializer=_serialize,
-            response_deserializer=reply_type.FromString,
+            response_deserializer=partial(_deserialize, reply_type),
         )
         return call() if only_request is None else call(only_request)
 
@@ -524,3 +525,10 @@ def _as_retryable(error: DrayError) -> DrayError:
 
 def _serialize(message: Message) -> bytes:
     return message.SerializeToString()
+
+
+def _deserialize[ReplyT: Message](reply_type: type[ReplyT], data: bytes) -> ReplyT:
+    """Parse a reply, and report its warnings; gRPC calls this in the context of the caller."""
+    reply = reply_type.FromString(data)
+    report_warnings(getattr(getattr(reply, "header", None), "warnings", ()))
+    return reply

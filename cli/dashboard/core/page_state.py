@@ -44,6 +44,7 @@ class Page:
         reload_count: Incremented to make the app reload its content.
         load_error: Why its content could not be loaded; empty if nothing is wrong.
         notice: A notice about its content, such as missing nodes; may be empty.
+        warnings: The warnings of the responses from which its content was loaded.
     """
 
     def __init__(self, place: PageLocation) -> None:
@@ -59,6 +60,7 @@ class Page:
         self.reload_count = 0
         self.load_error = ""
         self.notice = ""
+        self.warnings: Sequence[str] = ()
 
     def scroll(self, rows: int) -> None:
         """Move down by `rows`, or up if it is negative."""

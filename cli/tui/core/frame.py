@@ -33,6 +33,7 @@ from dray.cli.tui.core.key_bindings import (
 from dray.cli.tui.core.state import Command, Prompt
 from dray.cli.tui.core.verdict import summarize_health
 from dray.cli.views.text import format_condition, format_cpu_millis, get_current_usage
+from dray.response_warnings import label_warning
 from dray.units import format_size
 from dray.views.text import pluralize
 
@@ -74,7 +75,7 @@ def render_frame(session: Session, width: int, height: int, now_s: float) -> lis
         height: The terminal's height, and the number of lines returned.
         now_s: The wall clock.
     """
-    footer = _footer_lines(session, width, now_s)
+    footer = [*_warning_lines(session, width, height // 2), *_footer_lines(session, width, now_s)]
     header = [
         _verdict_line(session, width, now_s),
         _tab_bar(session, width),
@@ -213,6 +214,17 @@ def _align_left_and_right(left: Sequence[Span], right: Sequence[Span], width: in
 
 
 # --- footer ---
+
+
+def _warning_lines(session: Session, width: int, rows_max: int) -> list[Line]:
+    """Return the warnings of the last responses, in full as far as they fit."""
+    groups = (*session.response_warnings.values(), session.page.warnings)
+    warnings = dict.fromkeys(label_warning(warning) for group in groups for warning in group)
+    rows = [part for warning in warnings for part in wrap_words(warning, width - 2)]
+    if len(rows) > max(1, rows_max):
+        del rows[max(1, rows_max) - 1 :]
+        rows.append(f"… {pluralize(len(warnings), 'warning')} in all; a larger window shows more")
+    return [single_span_line(f" {row}", width, Tone.WARNING) for row in rows]
 
 
 def _footer_lines(session: Session, width: int, now_s: float) -> list[Line]:

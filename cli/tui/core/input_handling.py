@@ -30,6 +30,9 @@ class Session(SessionState):
             key: The character, or its name if it has none that is visible: "enter", "space".
         """
         self.status_message = ""
+        if self.confirmation is None or key in ("y", "Y", "n", "N", "escape", "q"):
+            for warnings in self.response_warnings.values():
+                warnings.clear()  # in place, since work that is under way may add more
         self.input_event_count += 1
         if key == "ctrl+j":  # Enter, pressed before the screen had the terminal
             key = "enter"

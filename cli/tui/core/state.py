@@ -86,6 +86,7 @@ class SessionState:
         input_event_count: How many keys were pressed.
         status_message: The result of the last command; cleared by the next key.
         is_status_error: Whether that is an error.
+        response_warnings: The warnings that each kind of background work got; cleared by a key.
         usage_samples: The recent resource usage.
         usage_by_key: The current resource usage.
         explanation: The explanation for the selected service.
@@ -109,6 +110,7 @@ class SessionState:
         self.input_event_count = 0
         self.status_message = ""
         self.is_status_error = False
+        self.response_warnings: dict[str, list[str]] = {}
         self.usage_samples = UsageSamples()
         self.usage_by_key: dict[str, Usage] = {}
         self.explanation = Explanation()

@@ -97,12 +97,10 @@ class RegisteredNode:
             return (await self._client.get_node(self._node_id)).replicated_volumes
         return ()
 
-    async def remove(self, *, keep_data: bool = True) -> Sequence[str]:
-        """Remove the node for good, although its daemon may still run; return the warnings."""
+    async def remove(self, *, keep_data: bool = True) -> None:
+        """Remove the node for good, although its daemon may still run."""
         with _SuppressIfRemoved():
-            reply = await self._client.remove_node(self._node_id, force=True, keep_data=keep_data)
-            return reply.header.warnings
-        return ()
+            await self._client.remove_node(self._node_id, force=True, keep_data=keep_data)
 
 
 @contextlib.asynccontextmanager
@@ -128,8 +126,8 @@ async def open_registered_node(
     yield None
 
 
-async def remove_node_by_force(context: Context, node: LocalNodeIdentity) -> Sequence[str]:
-    """Remove the node with the first credentials that permit it; return the warnings.
+async def remove_node_by_force(context: Context, node: LocalNodeIdentity) -> None:
+    """Remove the node with the first credentials that permit it.
 
     Raises:
         DrayError: None do; it is the failure with the daemon's credentials.
@@ -139,7 +137,8 @@ async def remove_node_by_force(context: Context, node: LocalNodeIdentity) -> Seq
         try:
             async with open_client(replace(context, settings=settings)) as client:
                 if await _is_own_cluster(client, node):
-                    return await RegisteredNode(client, node.node_id).remove(keep_data=False)
+                    await RegisteredNode(client, node.node_id).remove(keep_data=False)
+                    return
             errors.append(FailedPrecondition("its managers now belong to another cluster"))
         except DrayError as error:
             errors.append(error)

@@ -94,8 +94,7 @@ async def _remove_node(
         if must_drain:
             await wait_until_drained(registration, args.timeout, report)
         await setup.run(host, "mark_leaving", node.record.cluster_id)
-        for warning in await registration.remove(keep_data=not args.force):
-            report(f"warning: {warning}")
+        await registration.remove(keep_data=not args.force)
     except DrayError:
         if must_drain:
             report(f"to keep the node, end its drain: dray node activate {name}")

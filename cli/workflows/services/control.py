@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.base.connection import print_warnings
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.confirm import require_confirmation
 from dray.cli.views.changes import ChangesView
@@ -65,7 +64,6 @@ class ServiceControl:
             self.accepts_data_loss = True
             return await self.send(write)
         if not write.dry_run:
-            print_warnings(self.context, reply.header)
             for note in reply.notes:
                 self.context.warn(note)
         return reply

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 
-from dray.cli.base.connection import open_client, print_warnings
+from dray.cli.base.connection import open_client
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.errors import UsageError
@@ -32,7 +32,6 @@ async def cancel_operation(name: str, context: Context) -> ExitCode:
         raise UsageError(f"{name} is not PROJECT/VOLUME", hint="see `dray volume ls`")
     async with open_client(context) as client:
         reply = await client.cancel_volume_operation(project, volume)
-    print_warnings(context, reply.header)
     if reply.has_succeeded:
         context.warn(f"the {reply.kind} of {name} had already succeeded")
         return ExitCode.REFUSED

@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from dray.cli.base.connection import open_client, print_warnings
+from dray.cli.base.connection import open_client
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
@@ -35,7 +35,6 @@ async def fork_volume(
     async with open_client(context) as client:
         planning = client.fork_volume(project, volume, Write(dry_run=True), source=source)
         [plan] = [reply async for reply in planning]
-        print_warnings(context, plan.header)
         if plan.previous_node:
             confirm(
                 f"Replace {name} by a copy of {args.volume}? Its present data is kept on "

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 
-from dray.cli.base.connection import print_warnings
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.core.storage_pruning import (
@@ -109,7 +108,6 @@ async def _transfer(client: Client, context: Context, copy: NodeVolume, node: st
         async for reply in replies:
             display.show(reply.progress)
     print(f"{name} is on {node} now", file=context.out, flush=True)
-    print_warnings(context, reply.header)
 
 
 async def warn_of_split(client: Client, context: Context, project: str, node: str) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dray.cli.base.connection import open_client, print_warnings
+from dray.cli.base.connection import open_client
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.core.storage_pruning import volume_display_name
@@ -144,9 +144,8 @@ async def _choose_project_copies(
             f"{', '.join(sorted(set(replaced.values())))}?"
         )
     for name, plan in plans.items():
-        reply = await client.recover_volume(project, plan.volume, node=node)
+        await client.recover_volume(project, plan.volume, node=node)
         print(f"{name} uses the copy on {node} now", file=context.out)
-    print_warnings(context, reply.header)
     print(f"no copy was deleted; `dray ps -p {project}` shows the tasks", file=context.out)
     return ExitCode.CONVERGED
 
@@ -292,7 +291,6 @@ async def recover_volume(
                 f"{plan.previous_node}?"
             )
         reply = await client.recover_volume(project, volume, node=source)
-    print_warnings(context, reply.header)
     if source:
         print(f"{name} uses the copy on {source} now", file=context.out)
     else:

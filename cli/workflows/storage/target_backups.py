@@ -9,7 +9,7 @@ import math
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass, replace
 
-from dray.cli.base.connection import open_client, print_warnings
+from dray.cli.base.connection import open_client
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.terminal.transfer_progress import TransferDisplay
@@ -186,13 +186,12 @@ async def _restore(
     confirm("Restore it?" if len(restores) == 1 else f"Restore these {len(restores)} volumes?")
     for index, restore in enumerate(restores):
         try:
-            reply = await _run_restore(client, context, restore, args.discard_present_data)
+            await _run_restore(client, context, restore, args.discard_present_data)
         except (DrayError, asyncio.CancelledError) as error:
             first = index if isinstance(error, DrayError) else index + 1  # Ctrl-C lets it finish
             if first and (left := ", ".join(other.name for other in restores[first:])):
                 context.warn(f"warning: not restored: {left}; do not start their services yet")
             raise
-    print_warnings(context, reply.header)
     with contextlib.suppress(DrayError):  # the project may not be deployed; the data is restored
         services = (await client.list_services(into_project)).services
         if any(service.record.spec.is_stopped for service in services):
@@ -223,9 +222,8 @@ async def _plan_restore(client: Client, context: Context, restore: _Restore) -> 
 
 async def _run_restore(
     client: Client, context: Context, restore: _Restore, discard_old_data: bool
-) -> RestoreVolumeResponse:
-    """Run a restore, and return its last response."""
-    last = RestoreVolumeResponse()
+) -> None:
+    """Run a restore, and show its progress."""
     with (
         note_if_interrupted(context, restore.name),
         TransferDisplay(context, restore.name) as display,
@@ -236,4 +234,3 @@ async def _run_restore(
                 text = f"{restore.name}: the present data is in {format_backup(last.saved.backup)}"
                 print(text, file=context.out, flush=True)
     print(f"{restore.name} is restored on {restore.node}", file=context.out, flush=True)
-    return last

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.access.registry_logins import read_registry_credentials
-from dray.cli.base.connection import print_warnings
 from dray.cli.workflows.swarm.core.plan import (
     MigrationPlan,
     MigrationStrategy,
@@ -154,7 +153,6 @@ class Migrator:
         reply = await self._client.apply_project(
             project, Write(dry_run=True), registry_credentials=credentials
         )
-        print_warnings(self._context, reply.header)
         for pending in reply.unplaced:
             if pending.slots and pending.slots[0].project == project.name:
                 service = pending.slots[0].service

@@ -26,6 +26,7 @@ from dray.clock import SystemClock
 from dray.deploy.waiting import wait_for_result
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, UsageError
 from dray.images import registry_of
+from dray.response_warnings import label_warning
 from dray.utils.polling import poll
 from dray.views import Takeover, TakeoverPhase, WaitGoal, WaitQuery
 
@@ -148,8 +149,8 @@ async def _start(
     plan = await start(Write(dry_run=True), leaves_login=args.login)
     context.print_result(TakeoverPlanView(running, plan, paths.mounts))
     context.out.flush()
-    for warning in (*plan.header.warnings, *plan.differences):
-        context.warn(warning if warning.startswith("note: ") else f"warning: {warning}")
+    for warning in plan.differences:
+        context.warn(label_warning(warning))
     context.warn(login.describe_plan(plan.login, name, running.node))
     if plan.differences and not args.force:
         raise FailedPrecondition(

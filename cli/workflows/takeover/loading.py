@@ -121,7 +121,7 @@ async def find_project(client: Client, name: str, node: str) -> ComposeProject:
             f"{nodes} each have a Compose project {name}", hint="choose one with --node"
         )
     if not found:
-        message = "; ".join((f"no node has a Compose project {name}", *response.header.warnings))
+        message = f"no node has a Compose project {name}"
         raise NotFound(message, hint=await describe_choices(client, node))
     return found[0]
 

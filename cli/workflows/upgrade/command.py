@@ -49,8 +49,6 @@ async def run_upgrade(client: Client, args: argparse.Namespace, context: Context
         await upload_bundle(client, bundle.archive, description)
     started = await client.start_upgrade(version, described, **options)
     assert started.upgrade is not None
-    for warning in started.header.warnings:
-        context.warn(f"warning: {warning}")
     context.warn(f"the {started.upgrade.title} has started; Ctrl-C does not stop it")
     await follow_upgrade(client, started.upgrade, context)
 

@@ -41,6 +41,7 @@ from dray.views import (
     BackupTargetSpec,
     ChangedFiles,
     ChangeKind,
+    CheckDrainResponse,
     CheckPermissionsResponse,
     ControlServicesResponse,
     Diagnosis,
@@ -524,6 +525,10 @@ class FakeClient:
         """Return a node."""
         nodes = (each.node for each in self.objects)
         return GetNodeResponse(HEADER, next(it for it in nodes if it and it.record.name == node))
+
+    async def check_drain(self, *_: Any, **__: Any) -> CheckDrainResponse:
+        """Find no risk in a shutdown."""
+        return CheckDrainResponse(HEADER)
 
     async def preview_drain_files(self, node: str) -> PreviewDrainFilesResponse:
         """Return one changed file."""

@@ -94,12 +94,11 @@ class Machine:
         if self.data:
             raise FailedPrecondition(self.data)
 
-    async def remove(self, *, keep_data: bool) -> Sequence[str]:
+    async def remove(self, *, keep_data: bool) -> None:
         """Be removed from the registry."""
         if keep_data:
             await self.check_data()
         self.do("remove")
-        return [self.data] if self.data else []
 
     async def leave(self) -> None:
         """Leave the store."""
@@ -271,7 +270,7 @@ async def test_a_node_with_volume_data_leaves_only_with_force_or_volume_removal(
         await leave_cluster(machine.parts(), LeaveOptions())
     assert machine.did == []
     await leave_cluster(machine.parts(), LeaveOptions(**{consent: True}))
-    assert "warning: shop/data" in machine.said
+    assert "remove" in machine.did
 
 
 @pytest.mark.parametrize("consent", ["is_forced", "removes_volumes"])

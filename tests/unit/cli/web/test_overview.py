@@ -23,7 +23,6 @@ from dray.views import (
     Problem,
     Project,
     ProtectedVolume,
-    RevertServiceResponse,
     RunHistory,
 )
 from tests.support.tui.fake_cluster import HEADER, NOW_S, a_screen_node, shop
@@ -127,14 +126,6 @@ async def test_the_next_step_is_a_button_or_else_a_command(panel):
     assert dict(fields) == {"project": "shop", "service": "web", "revision": "2"}
     viewer.client.check_permissions = respond_with(CheckPermissionsResponse(HEADER))
     assert f"<code>{REVERT.command}</code>" in await get_panel(viewer, panel)
-
-
-async def test_the_preview_of_a_revert_has_the_schedulers_warnings():
-    """`dray revert` prints them too."""
-    dashboard, header = Dashboard(), replace(HEADER, warnings=("db would start empty",))
-    dashboard.client.revert_service = respond_with(RevertServiceResponse(header))
-    reply = await dashboard.request("POST", f"/api/preview/revert?{WEB}&revision=2")
-    assert "Warning: db would start empty" in reply.text
 
 
 async def test_a_viewer_has_no_button_on_any_page():
