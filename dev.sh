@@ -18,7 +18,7 @@ help() {
 usage: ./dev.sh VERB [ARGUMENTS]
 
   demo      a cluster on this machine, a Compose project on it, failures, and the end (--keep)
-  test      the main suite (--all, --rest, --fast, --layer NAME, --coverage, -- PYTEST ARGUMENTS)
+  test      the main suite (--all, --suite NAME, --fast, --layer NAME, --coverage, -- PYTEST ARGS)
   lint      format and mend what can be mended, then run the static layers
   mutate    find safety conditions whose removal no test notices (PATH..., --sample N, --fresh)
   proto     generate the code of the wire contract, then check its rules

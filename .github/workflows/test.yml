@@ -4,6 +4,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
   workflow_call:
 permissions: {}
 concurrency:
@@ -16,7 +18,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 120
     permissions:
       contents: read
     steps:
@@ -28,6 +30,8 @@ jobs:
         with:
           python-version-file: .python-version
       - run: .ci/run
+      - if: github.event_name == 'schedule' || github.ref_type == 'tag'
+        run: ./dev.sh test --suite long
   gate:
     if: always()
     needs: [test]

@@ -1,4 +1,4 @@
-"""The two suites together run every test, and the runner keeps no more parts busy than cores."""
+"""The suites together run every test, and the runner keeps no more parts busy than cores."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def is_run_by(path, part):
 
 
 def test_every_test_is_in_one_part_which_runs_in_its_suite():
-    """No test leaves CI by the split into parts and suites."""
+    """No test is lost by the split into parts and suites."""
     parts = [part for part in PARTS if part.is_pytest]
     for layer in {part.name for part in parts}:
         for path in Path("tests", layer).rglob("test_*.py"):
@@ -48,7 +48,7 @@ def test_every_test_that_the_guarantees_name_is_in_the_main_suite_unless_it_is_s
 @pytest.mark.parametrize("cores", [1, 2, 8])
 def test_all_parts_start_within_the_limits_and_the_soak_test_runs_alone(cores):
     """Two parts that test daemons count as one core."""
-    waiting, running = schedule.sort_parts(PARTS, schedule.read_durations(None)), []
+    waiting, running = schedule.sort_parts(PARTS, schedule.read_durations(suites.Suite)), []
     while waiting:
         while part := schedule.choose_next(waiting, running, cores):
             assert part.name != "soak" or not any(other.is_pytest for other in running + waiting)

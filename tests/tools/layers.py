@@ -141,7 +141,7 @@ LAYERS: Final = (
         "releases",
         lambda: [PYTHON, "-c", MAKE_RELEASES],
         needs_root=True,
-        suites=frozenset({Suite.REST}),
+        suites=frozenset({Suite.REST, Suite.LONG}),
     ),
     _static("format", str(BIN / "ruff"), "format", "--check", "--quiet", "--diff", "."),
     _static("lint", str(BIN / "ruff"), "check", "--quiet", "--output-format=concise", "."),
@@ -170,7 +170,7 @@ LAYERS: Final = (
         limit_s=1200,
         needs_root=True,
         has_labs=True,
-        suites=frozenset({Suite.REST}),
+        suites=frozenset({Suite.LONG}),
         after=(  # it needs most of the CPU
             *("types", "conventions", "unit", "property", "simulation"),
             *("contract", "compatibility", "integration", "e2e"),

@@ -1,6 +1,6 @@
 """Runs the layers of tests, prints a line for each and a final count.
 
-`python -m tests.tools.runner [--all | --rest | --fast] [--layer NAME]... [-- PYTEST ARGUMENTS]`
+`python -m tests.tools.runner [--all | --suite NAME | --fast] [--layer NAME] [-- PYTEST ARGUMENTS]`
 
 Parts that need no root have a lower priority beside labs. What a layer starts and does not end is
 ended here and fails the run. A layer that runs no test fails, and so does a skipped test that
@@ -390,8 +390,10 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str], argparse.Nam
         help="only this; repeatable",
     )
     scope = parser.add_mutually_exclusive_group()
-    scope.add_argument("--all", action="store_true", help="the main suite and the rest")
-    scope.add_argument("--rest", action="store_true", help="what the main suite leaves out")
+    scope.add_argument("--all", action="store_true", help="every suite")
+    scope.add_argument(
+        "--suite", action="append", type=Suite, choices=list(Suite), help="only this; repeatable"
+    )
     parser.add_argument("--record", action="store_true", help="update the parts' durations")
     scope.add_argument("--fast", action="store_true", help="quick checks that need only Python")
     parser.add_argument("--coverage", action="store_true", help="add the unit tests' coverage")
@@ -401,21 +403,19 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str], argparse.Nam
     )
     options = parser.parse_args(own)
     is_selection = options.layer or options.fast or options.static
-    options.suite = Suite.REST if options.rest else Suite.MAIN
-    if options.all or (is_selection and not options.rest):
-        options.suite = None
-    else:
-        extra = [f"--suite={options.suite}", *extra]
-    if options.record and (options.all or is_selection):
-        parser.error("--record needs one whole suite: give it alone, or with --rest")
+    options.suites = options.suite or (list(Suite) if options.all or is_selection else [Suite.MAIN])
+    if set(options.suites) != set(Suite):
+        extra = [*(f"--suite={suite}" for suite in options.suites), *extra]
+    if options.record and (len(options.suites) > 1 or is_selection):
+        parser.error("--record needs one whole suite: give it alone, or with one --suite")
     if options.bundle is not None:
         if options.layer != ["e2e"]:
             parser.error("--bundle needs --layer e2e, and no other layer")
         _choose_bundle(options.bundle)
     named = set(options.layer or (layer.name for layer in LAYERS if not layer.is_optional))
     if options.coverage or COVERAGE.name in named:
-        if options.fast or options.static or options.rest:
-            parser.error("coverage needs all unit tests: leave out --fast, --static and --rest")
+        if options.fast or options.static or options.suite:
+            parser.error("coverage needs all unit tests: leave out --fast, --static and --suite")
         named |= {COVERAGE.name, *COVERAGE.after}
     if "upstream" in named:
         named.add("builds")  # a first build would exceed a test's timeout
@@ -425,9 +425,9 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str], argparse.Nam
         if layer.name in named
         and (not options.fast or layer.is_fast)
         and (not options.static or layer.is_static)
-        and (not options.suite or options.suite in layer.suites)
+        and not layer.suites.isdisjoint(options.suites)
     ]
-    return schedule.sort_parts(chosen, schedule.read_durations(options.suite)), extra, options
+    return schedule.sort_parts(chosen, schedule.read_durations(options.suites)), extra, options
 
 
 def _choose_bundle(name: str) -> None:
@@ -471,7 +471,7 @@ def main(arguments: list[str]) -> int:
                 _show(outcome)
         status = int(any(outcome.failed for outcome in outcomes) or not outcomes)
         if options.record:
-            schedule.record_durations(options.suite, run.durations_s)
+            schedule.record_durations(options.suites[0], run.durations_s)
     except KeyboardInterrupt:
         print("interrupted", flush=True)
     finally:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -16,12 +16,12 @@ DAEMON_PARTS_MAX: Final = 2  # more would make the daemons miss their deadlines
 DAEMON_PART_CORES: Final = 0.5
 
 
-def read_durations(suite: Suite | None) -> dict[str, float]:
-    """Return the recorded seconds of each part in a suite, or in both together."""
+def read_durations(suites: Iterable[Suite]) -> dict[str, float]:
+    """Return the recorded seconds of each part in these suites together."""
     recorded = json.loads(DURATIONS.read_text())
     durations_s: dict[str, float] = {}
-    for chosen in [suite] if suite else Suite:
-        for name, seconds in recorded[chosen].items():
+    for suite in suites:
+        for name, seconds in recorded[suite].items():
             durations_s[name] = durations_s.get(name, 0) + seconds
     return durations_s
 

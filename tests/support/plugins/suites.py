@@ -1,8 +1,9 @@
-"""A pytest plugin that divides the tests into the main suite and the rest; CI runs both.
+"""A pytest plugin that divides the tests into three suites; CI runs the first two.
 
 The main suite has the in-process tests, the compatibility tests, and those tests of real daemons
 that the guarantees cite. It leaves out the tests that are marked `slow`, and the later seeds of a
-simulation.
+simulation. The long suite has the end-to-end tests of commands and of operating a cluster that the
+guarantees do not cite.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import pytest
 
 GUARANTEES: Final = Path(__file__).parents[2] / "GUARANTEES.md"
 DAEMON_DIRECTORIES: Final = ("tests/contract/runtime", "tests/integration", "tests/e2e")
+LONG_DIRECTORIES: Final = ("tests/e2e/commands", "tests/e2e/operating")
 SIMULATION_DIRECTORY: Final = "tests/simulation"
 MAIN_SEEDS: Final = 20
 
@@ -26,6 +28,7 @@ class Suite(enum.StrEnum):
 
     MAIN = "main"
     REST = "rest"
+    LONG = "long"
 
 
 @functools.cache
@@ -37,16 +40,26 @@ def read_cited_tests() -> frozenset[tuple[Path, str]]:
 
 def choose_suite(path: Path, name: str, seed: int = 0, *, is_slow: bool = False) -> Suite:
     """Return the suite of a test. The path is relative to the repository."""
+    is_cited = (path, name) in read_cited_tests()
+    if _is_long(path) and not is_cited:
+        return Suite.LONG
     if is_slow or (path.is_relative_to(SIMULATION_DIRECTORY) and seed >= MAIN_SEEDS):
         return Suite.REST
-    is_cited = (path, name) in read_cited_tests()
     return Suite.REST if _tests_daemons(path) and not is_cited else Suite.MAIN
 
 
 def find_suites(path: Path) -> frozenset[Suite]:
     """Return the suites that may have tests in a layer or a part, without collecting them."""
+    others = {Suite.LONG if _is_long(path) else Suite.REST}
     is_cited = any(file.is_relative_to(path) for file, _ in read_cited_tests())
-    return frozenset({Suite.REST} if _tests_daemons(path) and not is_cited else Suite)
+    if _tests_daemons(path) and not is_cited:
+        return frozenset(others)
+    return frozenset({Suite.MAIN, Suite.REST, *others})
+
+
+@functools.cache
+def _is_long(path: Path) -> bool:
+    return any(path.is_relative_to(directory) for directory in LONG_DIRECTORIES)
 
 
 @functools.cache
@@ -55,14 +68,16 @@ def _tests_daemons(path: Path) -> bool:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option that chooses a suite."""
-    parser.addoption("--suite", type=Suite, choices=list(Suite), help="run only its tests")
+    """Add the option that chooses suites."""
+    parser.addoption(
+        "--suite", action="append", type=Suite, choices=list(Suite), help="only this; repeatable"
+    )
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Keep the tests of the chosen suite."""
-    if suite := config.getoption("--suite"):
-        items[:] = [item for item in items if _choose_suite_of(item) is suite]
+    """Keep the tests of the chosen suites."""
+    if chosen := config.getoption("--suite"):
+        items[:] = [item for item in items if _choose_suite_of(item) in chosen]
 
 
 def _choose_suite_of(item: pytest.Item) -> Suite:
