@@ -37,7 +37,10 @@ class Selection:
         service: A service of the project.
         slot: A slot of the service.
         revision: A revision of the service.
-        search: The filter of a list, or the pattern that log lines must match.
+        search: The filter of a list, or what log lines must contain.
+        pattern: 1: `search` is a regular expression.
+        at: The Unix time around which logs are read, with up to nine decimals.
+        side: "before" or "after": only the log lines on that side of `at`.
         previous: 1: the logs of the previous containers.
         node: A node's name.
         volume: A volume of the project, as `dray volume ls` names it.
@@ -48,6 +51,9 @@ class Selection:
     slot: int = 0
     revision: int = 0
     search: str = ""
+    pattern: int = 0
+    at: str = ""
+    side: str = ""
     previous: int = 0
     node: str = ""
     volume: str = ""
@@ -65,6 +71,9 @@ def parse_selection(query: Mapping[str, str]) -> Selection:
         slot=_get_number(query, "slot", "0"),
         revision=_get_number(query, "revision", "0"),
         search=_get_text(query, "search", ""),
+        pattern=_get_number(query, "pattern", "0"),
+        at=_get_text(query, "at", ""),
+        side=_get_text(query, "side", ""),
         previous=_get_number(query, "previous", "0"),
         node=_get_text(query, "node", ""),
         volume=_get_text(query, "volume", ""),
