@@ -1,0 +1,210 @@
+"""Names and formats the recorded metrics, and shows their history as tables."""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dray.cli.views.tables import Table
+from dray.cli.views.text import format_timestamp
+from dray.units import format_size
+from dray.views.metrics import NO_DATA
+
+if TYPE_CHECKING:
+    from dray.views import GetMetricsResponse, MetricHistory, MetricSeries
+
+_PEAK_RATIO_MIN: Final = 1.25  # a lower peak is not worth its space in a table
+_GAPS_SHOWN_MAX: Final = 2
+
+
+class Metric(NamedTuple):
+    """One metric: its name in the API, its title, how a value is written, and its shortest axis."""
+
+    name: str
+    title: str
+    format_value: Callable[[float], str]
+    axis_top_min: float
+
+    def choose_axis_top(self, values: Iterable[float]) -> float:
+        """Return a round value that none exceeds; it, its half and 0 are written differently."""
+        top, highest = self.axis_top_min, max(values, default=0)
+        while top < highest:
+            top *= 2
+        return top
+
+
+def _format_bytes(size: float) -> str:
+    return format_size(round(size))
+
+
+def _format_byte_rate(bytes_per_s: float) -> str:
+    return f"{_format_bytes(bytes_per_s)}/s"
+
+
+def _format_rate(per_s: float) -> str:
+    """One error in a day must not read as none."""
+    if 0 < per_s < 0.005:
+        return "<0.01/s"
+    return f"{per_s:.{2 if 0 < per_s < 0.1 else 1}f}/s"
+
+
+def _format_latency(duration_s: float) -> str:
+    return f"{duration_s * 1000:.0f} ms" if duration_s < 0.9995 else f"{duration_s:.1f} s"
+
+
+METRICS: Final = (
+    Metric("requests_per_s", "requests", _format_rate, 1),
+    Metric("errors_per_s", "errors", _format_rate, 1),
+    Metric("p95_s", "p95", _format_latency, 0.05),
+    Metric("cpu_millis", "CPU", lambda millis: f"{millis / 10:.1f} %", 10),
+    Metric("memory_bytes", "memory", _format_bytes, 2 << 20),
+    Metric("disk_bytes", "disk", _format_bytes, 2 << 20),
+    Metric("disk_io_bytes_per_s", "disk I/O", _format_byte_rate, 2 << 10),
+    Metric("received_bytes_per_s", "received", _format_byte_rate, 2 << 10),
+    Metric("sent_bytes_per_s", "sent", _format_byte_rate, 2 << 10),
+)
+_OPTIONAL_COLUMNS: Final = ("SENT", "RECEIVED", "DISK I/O", "DISK", "REQUESTS")
+
+
+def name_history(history: MetricHistory) -> str:
+    """Return whose history it is, as in events: "node n1", "shop", "shop/web", or a URL."""
+    if history.node:
+        return f"node {history.node}"
+    return history.route or "/".join(filter(None, (history.project, history.service)))
+
+
+@dataclass(frozen=True, slots=True)
+class MetricsView:
+    """A subject's metrics over time; times are local."""
+
+    response: GetMetricsResponse
+
+    def table(self) -> Table:
+        """Return one row per point."""
+        total, count = self.response.total, self.response.point_count
+        metrics, by_name = _list_present([total]), _index_series(total)
+        rows = tuple(
+            (
+                _format_time(self._get_time(number)),
+                *(_format_points(m, by_name[m.name], slice(number, number + 1)) for m in metrics),
+            )
+            for number in range(count if metrics else 0)
+        )
+        columns = ("TIME", *(metric.title.upper() for metric in metrics))
+        return Table(
+            columns, rows, optional_columns=_OPTIONAL_COLUMNS, empty_text="no metrics in this range"
+        )
+
+    def list_tables(self) -> list[Table]:
+        """Return the tables of the points, the parts and the marks that have rows; at least one."""
+        points, parts, marks = self.table(), self._build_parts_table(), self._build_marks_table()
+        first = points if points.rows or not parts.rows else None
+        return [table for table in (points, parts, marks) if table.rows or table is first]
+
+    def to_json(self) -> dict[str, object]:
+        """Return the series, with null for a point without data."""
+        response = self.response
+        return {
+            "step_s": response.step_s,
+            "times": [format_timestamp(self._get_time(n)) for n in range(response.point_count)],
+            **_history_to_json(response.total),
+            "parts": [_history_to_json(part) for part in response.parts],
+            "marks": [
+                {
+                    "time": format_timestamp(mark.unix_s),
+                    "end_time": format_timestamp(mark.end_unix_s),
+                    "kind": mark.kind,
+                    "subject": mark.subject,
+                    "message": mark.message,
+                    "is_failure": mark.is_failure,
+                }
+                for mark in response.marks
+            ],
+        }
+
+    def _build_parts_table(self) -> Table:
+        metrics, rows = _list_present(self.response.parts), []
+        for part in self.response.parts:
+            by_name = _index_series(part)
+            cells = (_format_points(m, by_name.get(m.name), slice(None)) for m in metrics)
+            rows.append((name_history(part), *cells, self._describe_gaps(part)))
+        columns = ("NAME", *(metric.title.upper() for metric in metrics), "NO DATA")
+        return Table(columns, tuple(rows), True, _OPTIONAL_COLUMNS)
+
+    def _build_marks_table(self) -> Table:
+        marks = self.response.marks
+        rows = tuple(
+            (_format_range(mark.unix_s, mark.end_unix_s), mark.kind, mark.subject, mark.message)
+            for mark in marks
+        )
+        failing = frozenset((number, "KIND") for number, m in enumerate(marks) if m.is_failure)
+        return Table(("TIME", "KIND", "SUBJECT", "WHAT"), rows, failing_cells=failing)
+
+    def _describe_gaps(self, history: MetricHistory) -> str:
+        """Name the gaps after the first data; the last point may just not have begun."""
+        points = zip(*(series.values for series in history.series), strict=True)
+        gaps, start = [], 0
+        for is_gap, run in groupby(max(values) == NO_DATA for values in points):
+            end = start + len(list(run))
+            if is_gap and 0 < start < self.response.point_count - 1:
+                gaps.append(_format_range(self._get_time(start), self._get_time(end)))
+            start = end
+        more = len(gaps) - _GAPS_SHOWN_MAX
+        return ", ".join(gaps[:_GAPS_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
+
+    def _get_time(self, point: int) -> float:
+        return self.response.start_unix_s + point * self.response.step_s
+
+
+def _index_series(history: MetricHistory) -> dict[str, MetricSeries]:
+    return {series.name: series for series in history.series}
+
+
+def _list_present(histories: Sequence[MetricHistory]) -> list[Metric]:
+    names = {series.name for history in histories for series in history.series}
+    return [metric for metric in METRICS if metric.name in names]
+
+
+def _format_points(metric: Metric, series: MetricSeries | None, points: slice) -> str:
+    """Return the typical value of some points, and their highest minute if that stands out."""
+    values = sorted(value for value in series.values[points] if value != NO_DATA) if series else ()
+    if series is None or not values:
+        return "-"
+    median, peak = values[(len(values) - 1) // 2], max(series.peaks[points])
+    text, peak_text = metric.format_value(median), metric.format_value(peak)
+    return (
+        f"{text} ({peak_text})" if peak > median * _PEAK_RATIO_MIN and peak_text != text else text
+    )
+
+
+def _format_time(unix_s: float) -> str:
+    return datetime.datetime.fromtimestamp(unix_s).astimezone().strftime("%Y-%m-%dT%H:%M")
+
+
+def _format_range(start_unix_s: float, end_unix_s: float) -> str:
+    start, end = _format_time(start_unix_s), _format_time(end_unix_s or start_unix_s)
+    same_day = start[: start.index("T") + 1]
+    return start if end == start else f"{start} to {end.removeprefix(same_day)}"
+
+
+def _history_to_json(history: MetricHistory) -> dict[str, object]:
+    return {
+        "project": history.project,
+        "service": history.service,
+        "route": history.route,
+        "node": history.node,
+        "series": {
+            series.name: {
+                "values": _replace_gaps(series.values),
+                "peaks": _replace_gaps(series.peaks),
+            }
+            for series in history.series
+        },
+    }
+
+
+def _replace_gaps(values: Iterable[float]) -> list[float | None]:
+    return [None if value == NO_DATA else value for value in values]
