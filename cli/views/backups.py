@@ -80,12 +80,17 @@ def describe_restore(name: str, source: str, plan: RestoreVolumeResponse) -> Ite
 def _format_history(history: RunHistory, now_s: float) -> str:
     last_s = history.succeeded_unix_s
     age = f"{format_age(last_s, now_s)} ago" if last_s else "none yet"
-    return f"{age}, FAILING" if history.problem else age
+    if not history.problem:
+        return age
+    failed = format_age(history.failed_unix_s, now_s)
+    return f"{age}, FAILED {failed} ago" if failed else f"{age}, FAILING"
 
 
 def format_protection(volume: ProtectedVolume, now_s: float) -> str:
     """Return the cell of `volume ls`: "offsite, 3h ago, verified 2d ago"."""
     parts = [volume.target, _format_history(volume.backups, now_s)]
+    if not volume.schedule:
+        parts.append("no schedule")
     if volume.is_suspect:
         parts.append("SUSPICIOUSLY SMALL")
     if volume.verifications.problem:

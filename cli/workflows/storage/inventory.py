@@ -111,9 +111,9 @@ def report_skipped_nodes(
 
 
 async def fetch_protected_volumes(client: Client, project: str) -> Sequence[ProtectedVolume]:
-    """Return the volumes with a backup policy."""
+    """Return the volumes with a backup policy, or with backups by hand."""
     response = await _unless_denied(client.list_protected_volumes(project))
-    return response.volumes if response else ()
+    return (*response.unscheduled, *response.volumes) if response else ()
 
 
 async def fetch_replicated_volumes(

@@ -90,11 +90,11 @@ def check_backups(cluster: Cluster) -> None:
     [first] = cluster.json("volume", "list-backups", "shop/data")
     run(cluster, "touch /data/refuse")
     assert "the before hook failed" in fail(cluster, "volume", "backup", "shop/data")
-    assert "FAILING" in cluster.dray("volume", "ls")
+    assert "FAILED" in cluster.dray("volume", "ls")
     assert "the backup failed: the before hook" in cluster.dray("events")
     run(cluster, "rm /data/refuse")
     deploy(cluster, "@every 5s")
-    cluster.wait(lambda: "FAILING" not in cluster.dray("volume", "ls"), "a scheduled backup")
+    cluster.wait(lambda: "FAILED" not in cluster.dray("volume", "ls"), "a scheduled backup")
     deploy(cluster, "never")
     assert first["is_manual"]
     remove = ("backup-target", "rm-backup", first["target"], first["id"][:8], "--yes")

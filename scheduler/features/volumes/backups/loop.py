@@ -28,6 +28,7 @@ from dray.scheduler.features.volumes.core.backups.images import are_images_due
 from dray.scheduler.features.volumes.core.backups.status import (
     find_status,
     list_missing_target_events,
+    list_unscheduled_statuses,
 )
 from dray.scheduler.features.volumes.core.backups.volumes import (
     PolicyVolume,
@@ -131,6 +132,7 @@ class BackupLoop:
         """Give each new policy a status, which records its start, and remove those of old ones."""
         volumes = list_policy_volumes(snapshot)
         gone = snapshot.backup_statuses.keys() - {volume.key for volume in volumes}
+        gone -= list_unscheduled_statuses(snapshot).keys()
         # The backups of data that outlives its project still count after the next `up`.
         gone = {k for k in gone if k.project in snapshot.projects or k not in snapshot.volume_pins}
         if snapshot.protection is not None:  # the default would try these again

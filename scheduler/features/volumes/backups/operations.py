@@ -276,10 +276,11 @@ class BackupOperations:
     def _find_data_node(self, snapshot: Snapshot, volume: PolicyVolume) -> NodeRecord:
         pin = require_pin(volume)
         if is_node_lost(snapshot, self.repositories.observe_nodes(), pin.node_id):
+            # This is stored, and read when the node may be back: advice to restore would lose data.
             raise Unavailable(
-                f"{volume.display_name} is on {pinned_node_name(snapshot, pin)}, which is "
+                f"{pinned_node_name(snapshot, pin)}, the node of {volume.display_name}, was "
                 f"{'down' if pin.node_id in snapshot.nodes else 'removed'}",
-                hint=f"if it is lost: `dray volume restore {volume.display_name} --at latest`",
+                hint="`dray status` shows its present state",
             )
         return snapshot.nodes[pin.node_id]
 

@@ -21,7 +21,7 @@ from dray.scheduler.features.volumes.core.backups.damage import (
     mark_damaged,
 )
 from dray.scheduler.features.volumes.core.backups.history import record_failure
-from dray.scheduler.features.volumes.core.backups.status import find_status
+from dray.scheduler.features.volumes.core.backups.status import find_status, name_target
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import encode
@@ -62,7 +62,7 @@ class ResultStore:
         warning: str = "",
         tags: Sequence[str] = (),
     ) -> None:
-        """Store the result of a volume's backup, if it was to its policy's repository."""
+        """Store the result of a volume's backup, unless its policy has another repository."""
 
         def change(status: BackupStatus) -> tuple[BackupStatus, list[EventDraft]]:
             history, events = self._advance(status.backups, outcome, volume.display_name, "backup")
@@ -223,14 +223,17 @@ class ResultStore:
         change: Callable[[BackupStatus], tuple[BackupStatus, list[EventDraft]]],
     ) -> None:
         def build(snapshot: Snapshot) -> _Change:
-            target = snapshot.backup_targets.get(volume.policy.target)
-            if target is None or target.spec.url != url:
+            if not name_target(snapshot, url, volume.policy.target):
                 return (), ()
+            stored = snapshot.backup_statuses.get(volume.key)
+            if stored and not (stored.is_unscheduled or volume.policy.target):
+                return (), ()  # those of its policy count again after the next `up`
             first = BackupStatus(
                 volume.key.project, volume.key.volume, url, self._environment.clock.unix_s()
             )
-            status, events = change(find_status(snapshot, volume) or first)
-            status = replace(status, label=volume.label)
+            old = find_status(snapshot, volume)
+            status, events = change(old if old and old.url == url else first)
+            status = replace(status, label=volume.label, is_unscheduled=not volume.policy.target)
             return (
                 Put(backup_status_key(volume.key.project, volume.key.volume), encode(status)),
             ), events

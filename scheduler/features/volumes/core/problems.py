@@ -13,7 +13,7 @@ from dray.errors import DrayError
 from dray.model import ONLY_BY_HAND
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.backups.damage import describe_damage, has_damage
-from dray.scheduler.features.volumes.core.backups.history import is_overdue
+from dray.scheduler.features.volumes.core.backups.history import date_failure, is_overdue
 from dray.scheduler.features.volumes.core.backups.status import (
     describe_protected_volumes,
     find_status,
@@ -55,14 +55,14 @@ _PURPOSE_BY_COMMAND: Final = {
 def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symptom]:
     """Yield the backups, verifications and expiries that fail or are overdue."""
     for target in snapshot.backup_targets.values():
-        history = target.cluster_backups
+        history = date_failure(target.cluster_backups)
         last_unix_s = max(target.created_unix_s, history.succeeded_unix_s)
         delay = _describe_delay(target.spec.cluster_schedule, "", last_unix_s, now_unix_s)
         for topic, text, cause in (
             ("cluster backup", "the cluster's backup failed", history.problem or delay),
             ("damage", "it is damaged", describe_damage(target)),
-            ("image backup", "images were not saved", target.image_backups.problem),
-            ("expiry", "old backups were not removed", target.expiries.problem),
+            ("image backup", "images were not saved", date_failure(target.image_backups).problem),
+            ("expiry", "old backups were not removed", date_failure(target.expiries).problem),
         ):
             if cause:
                 subject, step = f"backup target {target.name}", "dray backup-target ls"

@@ -24,6 +24,7 @@ from dray.scheduler.features.volumes.core.backups import catalog
 from dray.scheduler.features.volumes.core.backups.status import (
     describe_protected_volumes,
     describe_unprotected_data,
+    describe_unscheduled_volumes,
 )
 from dray.scheduler.features.volumes.core.backups.targets import find_target
 from dray.scheduler.features.volumes.core.backups.volumes import (
@@ -65,7 +66,7 @@ class VolumeBackupHandlers(VolumeHandlers):
     async def list_protected(
         self, request: cluster_pb2.ListProtectedVolumesRequest
     ) -> HandlerResult:
-        """List the volumes that have a policy, and on request the data without one."""
+        """List the volumes that have a policy or results, and on request all data without one."""
         state, leader = self._states.current(), self._calls.last_leader
         running = {
             key: progress
@@ -75,7 +76,9 @@ class VolumeBackupHandlers(VolumeHandlers):
         }
         volumes = describe_protected_volumes(state.snapshot, request.project, running)
         listed = tuple(islice(volumes, LIST_ITEMS_MAX))
-        response = ListProtectedVolumesResponse(volumes=listed)
+        volumes = describe_unscheduled_volumes(state.snapshot, request.project, running)
+        unscheduled = tuple(islice(volumes, LIST_ITEMS_MAX))
+        response = ListProtectedVolumesResponse(volumes=listed, unscheduled=unscheduled)
         if request.with_unprotected:
             nodes = state.leader_state.observed.nodes if state.leader_state else {}
             data = describe_unprotected_data(state.snapshot, nodes, request.project)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.names import NodeId
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
+from dray.scheduler.state.core.ingress.status import format_time
 from dray.views import RunHistory
 
 PROBLEM_CHARS_MAX: Final = 1_000
@@ -71,6 +72,14 @@ def record_failure(history: RunHistory, problem: str, now_unix_s: float) -> RunH
     """Return a history after a failed run."""
     failures = history.failures + 1
     return RunHistory(history.succeeded_unix_s, now_unix_s, failures, problem[:PROBLEM_CHARS_MAX])
+
+
+def date_failure(history: RunHistory) -> RunHistory:
+    """Return a history for users: the cause of its failure is from then, and may be gone."""
+    if not (history.problem and history.failed_unix_s):
+        return history
+    when = format_time(history.failed_unix_s)
+    return replace(history, problem=f"the attempt of {when} failed: {history.problem}")
 
 
 @dataclass(frozen=True, slots=True)

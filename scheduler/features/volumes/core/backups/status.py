@@ -14,6 +14,7 @@ from dray.scheduler.features.volumes.core.backups.damage import (
     describe_damage,
     resolve_verification_schedule,
 )
+from dray.scheduler.features.volumes.core.backups.history import date_failure
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations, pinned_node_name
@@ -21,6 +22,7 @@ from dray.scheduler.planning.reconcile.data.protection import (
     list_backup_policies,
     list_data_sources,
 )
+from dray.scheduler.planning.reconcile.data.users import strip_slot_suffix
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus
@@ -28,12 +30,33 @@ from dray.views import BackupTarget, ProtectedVolume, RunHistory, TransferProgre
 
 
 def find_status(snapshot: Snapshot, volume: PolicyVolume) -> BackupStatus | None:
-    """Return a volume's results; None: it has none with the repository of its present target."""
+    """Return a volume's results; None: it has none with the repository of its present target.
+
+    A new policy starts without results, so that its first backup is due.
+    """
     status = snapshot.backup_statuses.get(volume.key)
-    target = snapshot.backup_targets.get(volume.policy.target)
     # Backups are found by the Compose key, so a volume whose key has changed has none.
-    is_same = status is not None and status.label in ("", volume.label)
-    return status if status and is_same and target and status.url == target.spec.url else None
+    if status is None or status.label not in ("", volume.label):
+        return None
+    target = volume.policy.target
+    is_current = status.is_unscheduled == (not target)
+    return status if is_current and name_target(snapshot, status.url, target) else None
+
+
+def name_target(snapshot: Snapshot, url: str, wanted: str = "") -> str:
+    """Return the wanted target or any, if it has a repository's URL; otherwise empty."""
+    targets = snapshot.backup_targets.items()
+    return min((n for n, item in targets if item.spec.url == url and wanted in ("", n)), default="")
+
+
+def list_unscheduled_statuses(snapshot: Snapshot) -> dict[VolumeKey, BackupStatus]:
+    """Return the results of backups by hand whose data and target still exist."""
+    return {
+        key: status
+        for key, status in snapshot.backup_statuses.items()
+        if status.is_unscheduled and name_target(snapshot, status.url)
+        if (pin := snapshot.volume_pins.get(key)) and not pin.is_removed
+    }
 
 
 def describe_protected_volumes(
@@ -55,16 +78,38 @@ def describe_protected_volumes(
         if policy.target not in snapshot.backup_targets:
             yield replace(view, backups=RunHistory(problem=_describe_missing_target(policy.target)))
         elif (status := find_status(snapshot, volume)) is not None:
-            yield replace(
-                view,
-                backups=status.backups,
-                verifications=status.verifications,
-                warning=status.shrinkage or status.warning,
-                is_suspect=bool(status.shrinkage),
-                next_verification_unix_s=_find_next_verification(snapshot, volume, status),
-            )
+            next_s = _find_next_verification(snapshot, volume, status)
+            yield _with_results(replace(view, next_verification_unix_s=next_s), status)
         else:
             yield view
+
+
+def describe_unscheduled_volumes(
+    snapshot: Snapshot, project: str, running: Mapping[VolumeKey, TransferProgress]
+) -> Iterator[ProtectedVolume]:
+    """Yield the volumes without a policy that have results, of one project or of all."""
+    statuses = list_unscheduled_statuses(snapshot)
+    for key in sorted(statuses, key=lambda key: (key.project, statuses[key].label)):
+        if project in ("", key.project):
+            view = ProtectedVolume(
+                key.project,
+                statuses[key].label,
+                strip_slot_suffix(key.volume),
+                pinned_node_name(snapshot, snapshot.volume_pins[key]),
+                name_target(snapshot, statuses[key].url),
+                running=running.get(key),
+            )
+            yield _with_results(view, statuses[key])
+
+
+def _with_results(view: ProtectedVolume, status: BackupStatus) -> ProtectedVolume:
+    return replace(
+        view,
+        backups=date_failure(status.backups),
+        verifications=date_failure(status.verifications),
+        warning=status.shrinkage or status.warning,
+        is_suspect=bool(status.shrinkage),
+    )
 
 
 def _find_next_verification(
@@ -104,9 +149,10 @@ def describe_targets(snapshot: Snapshot) -> Iterator[BackupTarget]:
     """Yield the backup targets by name."""
     counts = Counter(volume.policy.target for volume in list_policy_volumes(snapshot))
     for name, target in sorted(snapshot.backup_targets.items()):
-        problems = (describe_damage(target), target.image_backups.problem, target.expiries.problem)
-        problem = "; ".join(filter(None, problems))
-        yield BackupTarget(name, target.spec, counts[name], target.cluster_backups, problem)
+        failures = (date_failure(runs).problem for runs in (target.image_backups, target.expiries))
+        problem = "; ".join(filter(None, (describe_damage(target), *failures)))
+        backups = date_failure(target.cluster_backups)
+        yield BackupTarget(name, target.spec, counts[name], backups, problem)
 
 
 def list_missing_target_warnings(snapshot: Snapshot, project: ProjectSpec) -> Iterator[str]:
