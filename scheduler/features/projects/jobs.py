@@ -20,8 +20,10 @@ from dray.scheduler.state.core.lookup import find_project, find_service
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import JobVerdict, RunVerdict
 from dray.views import Job, ListJobsResponse, Run, SlotState, Task
+from dray.views.text import join_truncated
 
 NODES_PER_RUN_MAX: Final = 100
+_RUNS_NAMED_MAX: Final = 3
 _RUN_OVERHEAD_BYTES: Final = 200  # of a run in a reply, without its reason and its nodes; about
 _NODE_NAME_BYTES_MAX: Final = 65  # of a node, at most
 _FINISHED_STATES: Final = frozenset({SlotState.COMPLETED, SlotState.FAILED})
@@ -64,6 +66,20 @@ def job_view(state: ClusterState, key: ServiceKey) -> Job | None:
     job = _JobRunIndex(state).job_view(key)
     is_job = state.snapshot.services[key].spec.mode.kind in JOB_KINDS
     return job if is_job or job.runs else None
+
+
+def describe_other_runs(state: ClusterState, key: ServiceKey, number: int) -> tuple[str, ...]:
+    """Return a warning if a job has runs in progress besides a new one. Reads files."""
+    record = state.snapshot.services.get(key)
+    if record is None or record.spec.mode.kind not in JOB_KINDS:  # one-off commands often overlap
+        return ()
+    runs = _JobRunIndex(state).job_view(key).runs
+    others = [run for run in runs if run.exit_code is None and run.number != number]
+    if not others:
+        return ()
+    names = (f"run {run.number}" if run.number else "the run of its deployment" for run in others)
+    listed = join_truncated([*names], _RUNS_NAMED_MAX)
+    return (f"{key.project}/{key.service} has not finished {listed}; the new run does not wait",)
 
 
 def _requested_job_keys(

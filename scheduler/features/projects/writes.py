@@ -72,6 +72,7 @@ from dray.scheduler.features.projects.core.client_addresses import (
 )
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
 from dray.scheduler.features.projects.core.teardown import tear_down_project
+from dray.scheduler.features.projects.jobs import describe_other_runs
 from dray.scheduler.features.risks.feature import RiskHandlers
 from dray.scheduler.features.volumes.core.backups.status import list_missing_target_warnings
 from dray.scheduler.features.volumes.core.releases import (
@@ -442,9 +443,12 @@ class ProjectWriteHandlers(Handlers):
                 check_run_mounts_directories(snapshot, request.project, options.spec)
             return made
 
-        return await self._app.get(InventoryHandlers).commit_with_existing_data(
+        result = await self._app.get(InventoryHandlers).commit_with_existing_data(
             request, draft, is_large=options.spec is not None or self._needs_thread(request.project)
         )
+        job, number = ServiceKey(request.project, request.service), result.reply.number
+        others = await asyncio.to_thread(describe_other_runs, result.state, job, number)
+        return result.with_warnings(others)
 
     @Rpc("StopRun", Right.DEPLOY)
     async def stop_run(self, request: cluster_pb2.StopRunRequest) -> HandlerResult:
