@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.views.tables import Table
+from dray.cli.views.tables import Table, keep_whole
+from dray.utils.text_pairs import shorten_pair
 from dray.views.text import (
     RESTART_PATH,
     RESTART_TEXT,
@@ -224,12 +225,16 @@ class DiffView:
                 if change.path == RESTART_PATH
                 else (
                     change.path,
-                    *mask_change(change, show_values=self.show_values),
+                    *self._format_values(change),
                     "replaced" if change.replaces_tasks else "kept",
                 )
                 for change in self.changes
             ),
         )
+
+    def _format_values(self, change: SpecChange) -> Iterator[str]:
+        values = mask_change(change, show_values=self.show_values)
+        return map(keep_whole, shorten_pair(*values), values, strict=True)
 
     def to_json(self) -> object:
         """Return an object with the revisions and the differences."""

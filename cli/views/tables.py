@@ -7,7 +7,30 @@ are stable across versions; the table may change.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, Self
+
+
+class Shortened(str):
+    """A text with parts left out. The TUI and the dashboard show `whole` on request."""
+
+    __slots__ = ("whole",)
+    whole: str
+
+    def __new__(cls, text: str, whole: str) -> Self:
+        """Return `text`."""
+        shortened = super().__new__(cls, text)
+        shortened.whole = whole
+        return shortened
+
+
+def keep_whole(text: str, whole: str) -> str:
+    """Return a text that remembers what it was shortened from, if it was."""
+    return text if text == whole else Shortened(text, whole)
+
+
+def get_whole(text: str) -> str:
+    """Return a text with the parts that were left out."""
+    return text.whole if isinstance(text, Shortened) else text
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,11 +14,15 @@ from markupsafe import Markup
 
 from dray.cli.dashboard.core.graphs import HISTORY_MINUTES, GraphedMetric
 from dray.cli.dashboard.core.styled_text import strip_control_characters
+from dray.cli.views.tables import Shortened
 from dray.cli.views.text import format_age, format_timestamp
 from dray.cluster.service_addresses import describe_route
 from dray.names import run_name
 from dray.views.text import format_commit, pluralize
 
+_LONG_VALUE: Final = Markup(
+    '<details class="long"><summary><span>{}</span></summary><div>{}</div></details>'
+)
 CHART_WIDTH: Final = 400  # SVG units; the page scales it
 CHART_HEIGHT: Final = 170
 
@@ -32,6 +36,14 @@ def _strip_controls(value: object) -> object:
     """Drop colour codes and bidirectional overrides from text; rendered markup stays."""
     is_text = isinstance(value, str) and not isinstance(value, Markup)
     return strip_control_characters(str(value)) if is_text else value
+
+
+def _finalize(value: object) -> object:
+    """Prepare each value of a template; a shortened text opens to the whole one."""
+    if isinstance(value, Shortened):
+        whole = "\n".join(map(strip_control_characters, value.whole.splitlines()))
+        return _LONG_VALUE.format(strip_control_characters(value), whole)
+    return _strip_controls(value)
 
 
 def _read_templates() -> dict[str, str]:
@@ -49,7 +61,7 @@ _ENVIRONMENT: Final = jinja2.Environment(
     loader=jinja2.DictLoader(_read_templates()),
     autoescape=True,
     undefined=jinja2.StrictUndefined,
-    finalize=_strip_controls,
+    finalize=_finalize,
     trim_blocks=True,
     lstrip_blocks=True,
 )

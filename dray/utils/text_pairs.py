@@ -8,17 +8,14 @@ SHORT_CHARS_MAX: Final = 60  # a value of this length is shown whole
 _CONTEXT_CHARS: Final = 20  # on each side of the difference
 
 
-def shorten_pair(before: str, after: str, *, focus: int = 0) -> tuple[str, str]:
+def shorten_pair(before: str, after: str) -> tuple[str, str]:
     """Return two values without most of their common start and end.
 
     A value that was added or removed is all difference, and stays whole.
-
-    Args:
-        focus: The position to show if they are equal.
     """
     if max(len(before), len(after)) <= SHORT_CHARS_MAX or not (before and after):
         return before, after
-    common = focus if before == after else _count_common(before, after)
+    common = 0 if before == after else _count_common(before, after)
     suffix = _count_common(before[common:][::-1], after[common:][::-1])
     start = common - _CONTEXT_CHARS if common > SHORT_CHARS_MAX // 2 else 0
 

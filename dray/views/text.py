@@ -206,8 +206,10 @@ def change_lines(
     return lines
 
 
-def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
-    """Return one difference as a line: "image: a → b"."""
+def format_difference(
+    change: SpecChange, *, show_values: bool = False, is_whole: bool = False
+) -> str:
+    """Return one difference as a line: "image: a → b". Long values are shortened by default."""
     if change.path == RESTART_PATH:
         return RESTART_TEXT
     old, new = mask_change(change, show_values=show_values)
@@ -217,7 +219,8 @@ def format_difference(change: SpecChange, *, show_values: bool = False) -> str:
         old, new = json.dumps(old), json.dumps(new)
     else:
         old, new = " ".join(old.split()), " ".join(new.split())
-    old, new = shorten_pair(old, new)
+    if not is_whole:
+        old, new = shorten_pair(old, new)
     before, after = f"{old} → " if old else "", new or "(not set)"
     path = _MOUNT_PATH.sub(r"volumes[\1]\2", change.path)
     return f"{path}: {before}{after}"

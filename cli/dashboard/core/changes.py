@@ -15,9 +15,10 @@ from dray.cli.dashboard.core.usage import service_key
 from dray.cli.views.changes import is_replacement
 from dray.cli.views.problems import format_scope
 from dray.cli.views.storage import prune_lines
+from dray.cli.views.tables import keep_whole
 from dray.model import Availability, ServiceKey
 from dray.units import format_size
-from dray.views.text import change_lines, enum_name, pluralize
+from dray.views.text import RESTART_PATH, enum_name, format_difference, pluralize
 
 if TYPE_CHECKING:
     from dray.views import PlannedAction, Service, ServiceChange, Silence
@@ -236,7 +237,11 @@ def revert_confirmation(
     title = f"Revert {name} to revision {change.revision}"
     lines = ["What changes:"]
     if found is not None:
-        lines += [line.strip() for line in change_lines(change.service.project, [found])[1:]]
+        lines += [
+            keep_whole(format_difference(item), format_difference(item, is_whole=True))
+            for item in found.changes
+            if item.path != RESTART_PATH
+        ]
         if any(change.replaces_tasks for change in found.changes):
             lines.append("Its tasks are replaced.")
     if len(lines) == 1:

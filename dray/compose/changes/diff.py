@@ -40,7 +40,6 @@ from dray.model import (
 )
 from dray.units import format_bytes, format_cpus, format_duration
 from dray.utils.secret_text import HIDDEN
-from dray.utils.text_pairs import shorten_pair
 from dray.views.text import RESTART_PATH
 
 CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
@@ -459,14 +458,14 @@ def _diff_values(
         return
     path = words(field)
     if field == "dray.ingress" and (unchanged := set(old) & set(new)) != {*old, *new}:
-        # The text is truncated, so unchanged routes could hide a change of who has access.
+        # Users see a shortened text, so unchanged routes could hide a change of who has access.
         old, new = (tuple(item for item in side if item not in unchanged) for side in (old, new))
     pairs_old, pairs_new = _index_by_name(old), _index_by_name(new)
     if pairs_old is None or pairs_new is None:
         yield field, _build_change(path, old, new, field=field)
         return
     if pairs_old == pairs_new:
-        orders = shorten_pair(" ".join(pairs_old), f"{' '.join(pairs_new)} (another order)")
+        orders = " ".join(pairs_old), f"{' '.join(pairs_new)} (another order)"
         yield field, Change(path, *orders, masked=orders)  # only names
     for key in sorted({*pairs_old, *pairs_new}):
         items = pairs_old.get(key), pairs_new.get(key)
@@ -611,8 +610,7 @@ def _build_change(path: str, old: Any, new: Any, *, field: str = "") -> Change:
     # Routes are formatted with fingerprints in place of their hashes.
     hidden = (old, new) if field == "dray.ingress" else hide_confidential((old, new))
     masked = _format_field(field, hidden[0]), _format_field(field, hidden[1])
-    shown = ("", "") if masked == texts else _truncate_pair(*masked)
-    return Change(path, *_truncate_pair(*texts), shown)
+    return Change(path, *texts, ("", "") if masked == texts else masked)
 
 
 def _mask_whole(change: Change) -> Change:
@@ -621,8 +619,3 @@ def _mask_whole(change: Change) -> Change:
         return change
     masked = change.before and HIDDEN, change.after and HIDDEN
     return dataclasses.replace(change, masked=masked)
-
-
-def _truncate_pair(before: str, after: str) -> tuple[str, str]:
-    """Shorten two values around their difference, which may be hidden."""
-    return shorten_pair(before, after, focus=before.find(HIDDEN) if before == after else 0)

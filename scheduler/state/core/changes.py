@@ -17,7 +17,7 @@ from dray.compose.changes.diff import (
 )
 from dray.model import ContentRef, ProjectSpec, ServiceRecord
 from dray.scheduler.store.core.revisions import format_content_path
-from dray.utils.text_pairs import omit_middle
+from dray.utils.text_pairs import omit_middle, shorten_pair
 from dray.views import ChangeKind, SpecChange
 from dray.views.text import RESTART_PATH
 
@@ -112,13 +112,18 @@ def _spec_changes(
     return tuple(
         SpecChange(
             _path_within_service(change.path),
-            omit_middle(change.before, chars_max),
-            omit_middle(change.after, chars_max),
+            *_limit_pair((change.before, change.after), chars_max),
             is_replaced,
-            *(omit_middle(value, chars_max) for value in change.masked),
+            *_limit_pair(change.masked, chars_max),
         )
         for change in islice(changes, _CHANGES_PER_SERVICE_MAX)
     )
+
+
+def _limit_pair(values: tuple[str, str], chars_max: int) -> tuple[str, str]:
+    """Keep two values whole if they fit, and otherwise the part in which they differ."""
+    before, after = shorten_pair(*values) if max(map(len, values)) > chars_max else values
+    return omit_middle(before, chars_max), omit_middle(after, chars_max)
 
 
 def _path_within_service(path: str) -> str:

@@ -10,6 +10,7 @@ import pytest
 from dray.compose.changes.diff import Change, ProjectDiff, ServiceDiff, ServiceEffect, diff_projects
 from dray.model import ProjectSpec
 from dray.scheduler.state.core.changes import service_changes
+from dray.views.text import format_difference
 from tests.support.compose_configs import a_config, project_of
 
 Config = Mapping[str, object]
@@ -119,16 +120,24 @@ def test_a_change_either_replaces_tasks_or_applies_in_place(
     assert found.changes == ()
 
 
-def test_a_long_changed_value_is_truncated_to_the_part_that_differs() -> None:
+def test_a_long_changed_value_is_sent_whole_and_shown_as_the_part_that_differs() -> None:
     """The beginning that a long command shares with the one before says nothing."""
     words = "echo one two three four five six seven eight nine ten; exec"
     old, new = (_project({"command": [words, each]}) for each in ("httpd -f", "sleep 1"))
-    [service] = diff_projects(old, new).services
-    [change] = service.changes
-    assert (change.before, change.after) == (
-        "…ight nine ten; exec httpd -f",
-        "…ight nine ten; exec sleep 1",
+    _, [change] = service_changes(old, new)["web"]
+    assert (change.before, change.after) == (f"{words} httpd -f", f"{words} sleep 1")
+    assert format_difference(change, show_values=True) == (
+        "command: …ight nine ten; exec httpd -f → …ight nine ten; exec sleep 1"
     )
+
+
+def test_values_that_would_overfill_a_response_keep_their_difference() -> None:
+    """It is in their middle."""
+    filler = "x " * 50_000
+    old, new = (_project({"command": [filler, each, filler]}) for each in ("before", "after"))
+    _, [change] = service_changes(old, new)["web"]
+    assert ("before" in change.before, "after" in change.after) == (True, True)
+    assert len(change.before) < 1_000
 
 
 def test_only_values_that_would_overfill_a_response_lose_their_middle() -> None:
