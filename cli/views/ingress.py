@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Final
 
 from dray.cli.views.certificates import certificate_to_json, describe_certificate
 from dray.cli.views.entry_nodes import EntryNodesView
-from dray.cli.views.tables import Table
+from dray.cli.views.tables import Table, keep_whole
 from dray.cli.views.text import format_timestamp
 from dray.cluster.route_locks import is_locked
+from dray.cluster.route_states import RouteState
 from dray.model import IngressRoute
 from dray.views import (
     CertificateStatus,
@@ -31,54 +31,52 @@ class IngressView:
     reply: GetIngressResponse
     now_s: float
 
+    def list_names(self) -> list[tuple[RouteStatus, IngressRoute]]:
+        """Return the subject of each row: a route, then each name that redirects to it."""
+        return [
+            (status, replace(route, host=host, path=route.path * (host == route.host)))
+            for status in self.reply.routes
+            for route in (status.route,)
+            for host in route.hosts
+        ]
+
     def table(self) -> Table:
-        """Return one row per route."""
+        """Return one row per route and per redirecting name, which shares the route's state."""
         by_host = {certificate.host: certificate for certificate in self.reply.certificates}
-        restrictions = [_describe_restriction(status.route) for status in self.reply.routes]
-        has_access = any(restrictions)  # the column takes space, so it is shown only if needed
-        rows = tuple(
-            (
-                status.route.url,
-                f"{status.service.project}/{status.service.service}:{status.route.port}",
-                *([restriction or "open"] if has_access else []),
-                *_format_traffic_cells(status.traffic),
-                self._describe_certificate(status, by_host),
+        # This column takes space, so it is shown only if needed.
+        has_access = any(_describe_restriction(status.route) for status in self.reply.routes)
+        rows, failing = [], set[tuple[int, str]]()
+        for number, (status, route) in enumerate(self.list_names()):
+            is_redirect = route.host != status.route.host
+            # The list of certificates has a limit; beyond it, there is only the route's status.
+            certificate = by_host.get(route.host) or CertificateStatus(
+                route.host, status.issuer, status.issuer, status.ends_unix_s, problem=status.problem
             )
-            for status, restriction in zip(self.reply.routes, restrictions, strict=True)
-        )
+            if status.issuer and (certificate.problem or certificate.is_expiring):
+                failing.add((number, "CERTIFICATE"))
+            if status.state in (RouteState.DOWN, RouteState.FAILING):
+                failing.add((number, "STATE"))
+            rows.append(
+                (
+                    route.url,
+                    f"{status.service.project}/{status.service.service}:{route.port}",
+                    status.state or RouteState.UNKNOWN.value,
+                    *[_describe_restriction(route) or "open"] * has_access,
+                    *_format_traffic_cells(None if is_redirect else status.traffic),
+                    describe_certificate(certificate, self.now_s) if status.issuer else "",
+                    f"redirects to {status.route.host}" if is_redirect else status.reason,
+                )
+            )
         return Table(
             (
-                "URL",
-                "SERVICE",
-                *["ACCESS"] * has_access,
-                "REQUESTS",
-                "ERRORS",
-                "P95",
-                "CERTIFICATE",
+                *("URL", "SERVICE", "STATE", *["ACCESS"] * has_access),
+                *("REQUESTS", "ERRORS", "P95", "CERTIFICATE", "NOTE"),
             ),
-            rows,
+            tuple(rows),
             has_notes_column=True,
+            failing_cells=frozenset(failing),
             empty_text="no host names; `x-ports: [example.com:8000/https]` on a service adds one",
         )
-
-    def _describe_certificate(
-        self, status: RouteStatus, by_host: Mapping[str, CertificateStatus]
-    ) -> str:
-        """Describe a route's certificate, or that of a redirecting name if it needs attention."""
-        if not status.issuer:
-            return ""
-        route = status.route
-        troubled = (
-            certificate
-            for certificate in map(by_host.get, route.hosts)
-            if certificate and (certificate.problem or certificate.is_expiring)
-        )
-        # The list of certificates has a limit; beyond it, there is only the route's status.
-        certificate = next(troubled, by_host.get(route.host)) or CertificateStatus(
-            route.host, status.issuer, status.issuer, status.ends_unix_s, problem=status.problem
-        )
-        text = describe_certificate(certificate, self.now_s)
-        return text if certificate.host == route.host else f"{certificate.host}: {text}"
 
     def to_json(self) -> object:
         """Return an object; its keys are stable across versions."""
@@ -93,6 +91,9 @@ class IngressView:
                     "project": status.service.project,
                     "service": status.service.service,
                     "port": status.route.port,
+                    "state": status.state or RouteState.UNKNOWN.value,
+                    "reason": status.reason,
+                    "redirect_from": list(status.route.redirect_from),
                     "allow": list(status.route.allow),
                     "forward_auth": status.route.forward_auth and asdict(status.route.forward_auth),
                     "issuer": status.issuer,
@@ -121,10 +122,12 @@ def _describe_restriction(route: IngressRoute) -> str:
     """Return what a request must pass, in that order; empty: nothing."""
     if is_locked(route):
         return "nobody, until the next `dray up`"
-    checks = [f"allow {join_truncated(route.allow, _NETWORKS_SHOWN_MAX)}"] if route.allow else []
-    if auth := route.forward_auth:
-        checks.append(f"forward_auth {auth.service}")
-    return " + ".join([*checks, "password"] if route.users else checks)
+    checks = [f"forward_auth {route.forward_auth.service}"] if route.forward_auth else []
+    checks += ["password"] * bool(route.users)
+    if not route.allow:
+        return " + ".join(checks)
+    lists = join_truncated(route.allow, _NETWORKS_SHOWN_MAX), ", ".join(route.allow)
+    return keep_whole(*(" + ".join((f"allow {networks}", *checks)) for networks in lists))
 
 
 def describe_floating_address(status: FloatingStatus) -> str:

@@ -40,6 +40,12 @@ def is_unavailable(state: ClusterState, key: ServiceKey) -> bool:
     return desired > 0 and state.snapshot.services[key].spec.mode.kind not in JOB_KINDS
 
 
+def is_down(state: ClusterState, key: ServiceKey) -> bool:
+    """Return whether a service should serve, and it is known that none of its tasks does."""
+    tasks = state.task_index.tasks_of_service(key)
+    return all(_is_serving(state, task) is False for task in tasks) and is_unavailable(state, key)
+
+
 def _is_serving(state: ClusterState, assigned: AssignedTask) -> bool | None:
     """Return whether a task of any revision serves; None: that is unknown."""
     observed = state.leader_state.observed if state.leader_state else None
@@ -103,8 +109,7 @@ def add_sites(state: ClusterState, problem: Problem) -> Problem:
     if key not in snapshot.services or not is_unavailable(state, key):
         return problem
     harmed = [key, *_list_public_dependents(snapshot, key)]
-    tasks = state.task_index.tasks_of_service(key)
-    down = [key] if all(_is_serving(state, task) is False for task in tasks) else []
+    down = [key] if is_down(state, key) else []
     if key == PROXY and down:
         down = [other for other, record in snapshot.services.items() if record.spec.dray.ingress]
     return merge_sites(problem, list_sites(snapshot, down), list_sites(snapshot, harmed))

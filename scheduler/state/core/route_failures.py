@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import groupby
 from typing import Final
 
 from dray.cluster.ingress import PROXY
 from dray.cluster.problem_kinds import ProblemKind
+from dray.cluster.route_states import RouteState
 from dray.model import ForwardAuth, Health, IngressRoute, ServiceKey
 from dray.names import TaskId
 from dray.scheduler.state.core.blockers import list_dependencies
@@ -25,10 +27,10 @@ from dray.scheduler.state.core.ingress.routes import (
     list_routes,
     request_wait_s,
 )
-from dray.scheduler.state.core.outages import SITES_MAX, is_unavailable
+from dray.scheduler.state.core.outages import SITES_MAX, is_down, is_unavailable
 from dray.scheduler.state.core.symptoms import Symptom, suggest, suggest_for_service
 from dray.scheduler.state.core.traffic import RequestStats, TrafficRates
-from dray.views import NextAction, Problem, SlotState, Task
+from dray.views import NextAction, Problem, RouteStatus, SlotState, Task
 
 FAILURE_RATIO_MIN: Final = 0.9
 FAILURES_MIN: Final = 5  # in the window; one is enough if the port is closed
@@ -48,6 +50,49 @@ _STARTED_STATES: Final = frozenset({SlotState.RUNNING, SlotState.UNHEALTHY})
 
 def list_route_symptoms(state: ClusterState, key: ServiceKey) -> Iterator[Symptom]:
     """Yield a symptom for each of a service's ports whose routes fail."""
+    for symptom in _list_failures(state, key):
+        sites = symptom.problem.down_sites[:SITES_MAX]
+        yield replace(symptom, problem=replace(symptom.problem, down_sites=sites))
+
+
+def judge_routes(state: ClusterState, statuses: Iterable[RouteStatus]) -> Iterator[RouteStatus]:
+    """Yield the statuses, which are ordered by service, each with its state and the reason."""
+    for key, group in groupby(statuses, lambda status: status.service):
+        default, by_url = _judge_service(state, key), dict[str, tuple[RouteState, str]]()
+        if default[0] is not RouteState.DOWN and key in state.snapshot.services:
+            for item in _list_failing_problems(state, key):
+                by_url |= dict.fromkeys(item.affected_sites, (RouteState.FAILING, item.message))
+                by_url |= dict.fromkeys(item.down_sites, (RouteState.DOWN, item.message))
+        for status in group:
+            verdict, reason = by_url.get(status.route.url, default)
+            yield replace(status, state=verdict.value, reason=reason)
+
+
+def _judge_service(state: ClusterState, key: ServiceKey) -> tuple[RouteState, str]:
+    """Return the state of routes as far as it follows from the proxies and their service."""
+    services = state.snapshot.services
+    if PROXY not in services:
+        return RouteState.DOWN, "the ingress is not enabled"
+    # The dashboard's route has no service: the nodes of the proxies serve it.
+    names = {item: f"{item.project}/{item.service}" for item in (PROXY, key) if item in services}
+    for item, name in names.items():
+        if services[item].spec.is_stopped:
+            return RouteState.DOWN, f"{name} is stopped"
+    if state.leader_state is None:
+        return RouteState.UNKNOWN, "no leader responds"
+    for verdict, applies, verb in (
+        (RouteState.DOWN, is_down, "serves"),
+        (RouteState.UNKNOWN, is_unavailable, "is known to serve"),
+    ):
+        for item, name in names.items():
+            if applies(state, item):
+                causes = (f": {task.reason}" for task in state.tasks_of(item) if task.reason)
+                return verdict, f"no replica of {name} {verb}{next(causes, '')}"
+    return RouteState.UP, ""
+
+
+def _list_failures(state: ClusterState, key: ServiceKey) -> Iterator[Symptom]:
+    """Yield the symptoms, with all of their sites."""
     spec = state.snapshot.services[key].spec
     if state.leader_state is None or spec.is_stopped or PROXY not in state.snapshot.services:
         return
@@ -111,7 +156,7 @@ def _is_live(state: ClusterState, task_id: TaskId) -> bool:
 
 
 def _with_down_sites(symptom: Symptom, routes: Sequence[IngressRoute]) -> Symptom:
-    urls = tuple(route.url for route in routes[:SITES_MAX])
+    urls = tuple(route.url for route in routes)
     return replace(symptom, problem=replace(symptom.problem, down_sites=urls))
 
 
@@ -155,10 +200,14 @@ def _are_errors_lasting(periods: Sequence[RequestStats]) -> bool:
 
 def describe_failing_routes(state: ClusterState, key: ServiceKey) -> list[str]:
     """Return the failures that are a problem, or become one if they last."""
+    return [problem.message for problem in _list_failing_problems(state, key)]
+
+
+def _list_failing_problems(state: ClusterState, key: ServiceKey) -> list[Problem]:
     lasting = list_open_route_problems(state.snapshot)
     return [
-        symptom.problem.message
-        for symptom in list_route_symptoms(state, key)
+        symptom.problem
+        for symptom in _list_failures(state, key)
         if symptom.grace_s < math.inf or symptom.key in lasting
     ]
 

@@ -27,7 +27,7 @@ ROUTES: Final = (
 def test_routes_are_shown_with_their_traffic() -> None:
     """And without it where it is not known."""
     view = IngressView(GetIngressResponse(routes=ROUTES), 0.0)
-    assert [row[2:5] for row in view.table().rows[:3]] == [
+    assert [row[3:6] for row in view.table().rows[:3]] == [
         ("12.3/s", "4.9 %", "42.1 ms"),
         ("0/s", "", ""),
         ("", "", ""),
@@ -40,7 +40,7 @@ def test_traffic_figures_that_round_to_100_or_1000_print_without_an_exponent() -
     """Such as an error rate of 100 %."""
     route = RouteStatus(WEB, ROUTES[0].route, traffic=RouteTraffic(999.9, 999.9, 0.9999))
     [row] = IngressView(GetIngressResponse(routes=(route,)), 0.0).table().rows
-    assert row[2:5] == ("1000/s", "100 %", "1000 ms")
+    assert row[3:6] == ("1000/s", "100 %", "1000 ms")
 
 
 @pytest.mark.parametrize(
