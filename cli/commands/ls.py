@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import argparse
 import re
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from dray.cli.base.arguments import add_format_flag
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
+
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.views import Problem, Project
 
 EXAMPLES = {"dray ls --format json": "list projects for a script"}
 
@@ -42,11 +48,20 @@ def _parse_filter(text: str) -> re.Pattern[str]:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show every project with its slots by state."""
     from dray.cli.views.lists import ProjectsView
+    from dray.utils.concurrency import run_both
 
-    reply = context.call(lambda client: client.list_projects())
+    async def fetch(client: Client) -> tuple[Sequence[Project], Sequence[Problem]]:
+        if args.quiet:
+            return (await client.list_projects()).projects, ()
+        reply, found = await run_both(
+            client.list_projects(), client.list_problems(with_diagnosis=True)
+        )
+        return reply.projects, found.diagnosis.problems if found.diagnosis else ()
+
+    listed, problems = context.call(fetch)
     projects = [
         project
-        for project in reply.projects
+        for project in listed
         if not args.filter or any(pattern.search(project.name) for pattern in args.filter)
     ]
     if args.quiet:
@@ -54,5 +69,5 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             if args.all or {slots.state.name for slots in project.slots} - {"COMPLETED", "FAILED"}:
                 print(project.name, file=context.out)
     else:
-        context.print_result(ProjectsView(projects, context.unix_s()))
+        context.print_result(ProjectsView(projects, context.unix_s(), problems))
     return ExitCode.CONVERGED

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.encryption_and_nat import describe_paths, paths_to_json
+from dray.cli.views.problems import describe_failures
 from dray.cli.views.tables import Table
 from dray.cli.views.taints import taints_to_json
 from dray.cli.views.tasks import commit_to_json, task_revision
@@ -33,7 +34,16 @@ from dray.model import ContentKind, ContentRef, Event, RevisionOutcome, ServiceR
 from dray.views.text import enum_name, format_commit, format_ports, format_slot_counts, pluralize
 
 if TYPE_CHECKING:
-    from dray.views import GossipMember, Node, Orphan, Project, Rollout, SlotStateCount, Task
+    from dray.views import (
+        GossipMember,
+        Node,
+        Orphan,
+        Problem,
+        Project,
+        Rollout,
+        SlotStateCount,
+        Task,
+    )
 
 
 PORTS_SHOWN_MAX: Final = 50  # of a project
@@ -52,18 +62,24 @@ def _format_slot_counts(slots: Sequence[SlotStateCount]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ProjectsView:
-    """Projects at a glance; `now_s` is the wall clock."""
+    """Projects at a glance; `now_s` is the wall clock, and `problems` are the diagnosed ones."""
 
     projects: Sequence[Project]
     now_s: float
+    problems: Sequence[Problem] = ()
 
     def table(self) -> Table:
         """Return one row per project."""
+        failures = describe_failures(self.problems)
         rows = tuple(
             (
                 project.name,
                 str(project.services),
-                "being removed" if project.is_removing else _format_slot_counts(project.slots),
+                "being removed"
+                if project.is_removing
+                else "; ".join(
+                    filter(None, (_format_slot_counts(project.slots), failures.get(project.name)))
+                ),
                 format_age(project.updated_unix_s, self.now_s),
                 str(sum(count.restarts for count in project.slots)),
                 format_ports(project.ports[:PORTS_SHOWN_MAX])
@@ -78,7 +94,8 @@ class ProjectsView:
             failing_cells=frozenset(
                 (number, "REPLICAS")
                 for number, project in enumerate(self.projects)
-                if any(
+                if project.name in failures
+                or any(
                     count.crash_looping or count.state.name in FAILING_STATES
                     for count in project.slots
                 )
@@ -88,12 +105,14 @@ class ProjectsView:
 
     def to_json(self) -> object:
         """Return one object per project."""
+        failures = describe_failures(self.problems)
         return [
             {
                 "name": project.name,
                 "services": project.services,
                 "slots": {enum_name(count.state): count.count for count in project.slots},
                 "is_removing": project.is_removing,
+                "is_failing": project.name in failures,
                 "created": format_timestamp(project.created_unix_s),
                 "updated": format_timestamp(project.updated_unix_s),
                 "revision": project.revision,

@@ -2,12 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_timestamp
+from dray.cluster.problem_kinds import ProblemKind
 from dray.views import AlertTarget, ListAlertTargetsResponse, Problem, Silence
+
+# With these problems, a service may still serve.
+_FAILING_PART_BY_KIND: Final[dict[str, str]] = {
+    ProblemKind.ROLLOUT: "update",
+    ProblemKind.CERTIFICATE: "certificate",
+}
+
+
+def describe_failures(problems: Iterable[Problem]) -> dict[str, str]:
+    """Return the state of each PROJECT and PROJECT/SERVICE with a problem, such as "db failing".
+
+    Their containers may run or have completed, as between two crashes or two runs of a job.
+    """
+    failures: dict[str, str] = {}
+    for problem in problems:  # the worst comes first
+        part = _FAILING_PART_BY_KIND.get(problem.kind, "" if problem.service else problem.kind)
+        state = f"{part} failing".lstrip()
+        if problem.project:
+            failures.setdefault(problem.project, f"{problem.service} {state}".lstrip())
+        if problem.service:
+            failures.setdefault(f"{problem.project}/{problem.service}", state)
+    return failures
 
 
 def describe_problem(problem: Problem, now_s: float) -> str:

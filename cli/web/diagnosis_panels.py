@@ -49,11 +49,11 @@ def _present(diagnosis: Diagnosis, problems_max: int) -> Values:
     }
 
 
-async def fetch_current_problems(sources: PageDataSources) -> Sequence[Problem]:
-    """Return the problems for the states in a list, which is shown without them too."""
+async def fetch_current_problems(sources: PageDataSources, project: str = "") -> Sequence[Problem]:
+    """Return the problems for the states in a panel, which is shown without them too."""
     if not sources.cluster.staleness_warning(sources.clock.unix_s()):  # or the call would wait
         with contextlib.suppress(DrayError):  # the header reports it
-            reply = await sources.client.list_problems(with_diagnosis=True)
+            reply = await sources.client.list_problems(project, with_diagnosis=True)
             return _read_diagnosis(reply).problems
     return ()
 
@@ -76,7 +76,8 @@ async def load_status(sources: PageDataSources, _: Selection) -> Values:
 async def load_verdict(sources: PageDataSources, _: Selection) -> Values:
     """Say whether all is well in the cluster, with its first problems."""
     if sources.cluster.is_disconnected_for(OUTAGE_GRACE_S, sources.clock.unix_s()):
-        title = "Unknown: the cluster does not respond"
+        name = sources.cluster.lost_manager_name
+        title = f"Unknown: {f'the manager {name}' if name else 'the cluster'} does not respond"
         facts = (
             "Containers keep running without it. Check your connection, and start the managers"
             " that are down. The lists below show the last known state."

@@ -25,10 +25,15 @@ _LOGIN_NEEDED: Final = (
 
 
 class LocalGate:
-    """The gate of the server on 127.0.0.1."""
+    """The gate of the server on 127.0.0.1.
+
+    Attributes:
+        refusal: Why the cluster no longer accepts the user; empty: it does.
+    """
 
     def __init__(self, tokens: Tokens, caller: Caller) -> None:
         self._tokens, self._caller = tokens, caller
+        self.refusal = ""
         self.routes = (
             Route(LOGIN_PATH, self._log_in, methods=["POST"]),
             Route("/static/session.js", _get_empty_script),
@@ -44,6 +49,8 @@ class LocalGate:
         """Admit the only session."""
         if not self._tokens.is_session(token):
             raise Refusal(401, _LOGIN_NEEDED)
+        if self.refusal:
+            raise Refusal(401, self.refusal)
         return contextlib.nullcontext(self._caller)
 
     async def _log_in(self, request: Request) -> Response:

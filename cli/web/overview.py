@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from dray.cli.dashboard.core.list_pages import (
@@ -18,8 +18,10 @@ from dray.cli.dashboard.core.list_pages import (
 )
 from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.styled_text import Tone
+from dray.cli.dashboard.core.usage import service_key
 from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.cli.views.backups import format_protection
+from dray.cli.views.problems import describe_failures
 from dray.cli.views.text import format_age, format_cpu_millis, get_current_usage
 from dray.cli.views.volume_replicas import format_replication
 from dray.cli.web.diagnosis_panels import fetch_current_problems
@@ -116,7 +118,8 @@ async def load_data(sources: PageDataSources, _: Selection) -> Values:
         sources.client.list_protected_volumes(with_unprotected=True),
         fetch_replicated_volumes(sources.client, ""),
     )
-    backups = {(item.project, item.volume): item for item in (*reply.unprotected, *reply.volumes)}
+    listed = (*reply.unprotected, *reply.unscheduled, *reply.volumes)
+    backups = {(item.project, item.volume): item for item in listed}
     replicas = {(item.project, item.volume): item for item in replicated}
     now_s = sources.clock.unix_s()
     data = [
@@ -142,7 +145,8 @@ def _describe_backup(volume: ProtectedVolume | None, now_s: float) -> tuple[str,
     if not volume.backups.succeeded_unix_s:
         return f"none yet, to {volume.target}", Tone.WARNING
     text = f"{format_age(volume.backups.succeeded_unix_s, now_s)} ago, to {volume.target}"
-    return (f"{text}; {volume.warning}", Tone.WARNING) if volume.warning else (text, Tone.GOOD)
+    warning = volume.warning or ("" if volume.schedule else "no schedule")
+    return (f"{text}; {warning}", Tone.WARNING) if warning else (text, Tone.GOOD)
 
 
 def _describe_replicas(
@@ -165,10 +169,13 @@ async def load_deployments(sources: PageDataSources, _: Selection) -> Values:
     newest = heapq.nlargest(
         OVERVIEW_ROWS_MAX, by_request.values(), key=lambda group: group[0].record.created_unix_s
     )
-    return {"deployments": [*map(_describe_deployment, newest)]}
+    failures = describe_failures(await fetch_current_problems(sources))
+    return {"deployments": [_describe_deployment(services, failures) for services in newest]}
 
 
-def _describe_deployment(services: Sequence[Service]) -> Deployment:
-    state, tone = min(map(summarize_service_state, services), key=lambda item: rank_tone(item[1]))
+def _describe_deployment(services: Sequence[Service], failures: Mapping[str, str]) -> Deployment:
+    by_key = {service_key(item.record.project, item.record.spec.name): item for item in services}
+    states = (summarize_service_state(item, failures.get(key, "")) for key, item in by_key.items())
+    state, tone = min(states, key=lambda item: rank_tone(item[1]))
     names = sorted(service.record.spec.name for service in services)
     return Deployment(services[0].record, names, state, tone)

@@ -28,7 +28,7 @@ from dray.cli.views.ingress import IngressView
 from dray.cli.views.jobs import JobsView
 from dray.cli.views.lists import EventsView
 from dray.cli.views.log_lines import LogLineDecoder
-from dray.cli.views.problems import format_scope
+from dray.cli.views.problems import describe_failures, format_scope
 from dray.cli.views.risks import RisksView
 from dray.cli.views.storage import VolumesView
 from dray.cli.views.volume_replicas import UNKNOWN_AGES_WARNING
@@ -37,6 +37,7 @@ from dray.cli.web.panel_values import ACTION_PROJECTS, Loader, Values, get_objec
 from dray.cli.web.parameters import Selection
 from dray.cli.web.rendering import draw_chart
 from dray.cli.web.service_urls import list_addresses
+from dray.cli.web.subject_panel import load_subject
 from dray.cli.web.table_rows import ROWS_MAX, list_objects, list_table
 from dray.cli.workflows.compose.deployed_spec import fetch_deployed_spec
 from dray.cli.workflows.storage.inventory import (
@@ -44,11 +45,12 @@ from dray.cli.workflows.storage.inventory import (
     fetch_protected_volumes,
     fetch_replicated_volumes,
 )
+from dray.cluster.route_states import RouteState
 from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
 from dray.compose.export import export_project, mark_hidden_values
 from dray.errors import NotFound
 from dray.model import JOB_KINDS, EventKind, EventLevel, ProjectSpec
-from dray.views import LogLine, LogQuery, Node, Run, Service, StoredVolume
+from dray.views import LogLine, LogQuery, Node, Service, StoredVolume
 
 REPLICAS_MAX: Final = 50  # a service's graphs and revisions are below them
 LOG_LINES_MAX: Final = 500
@@ -102,7 +104,9 @@ def _with_addresses(load_list: Loader) -> Loader:
 
 async def _load_summary(sources: PageDataSources, selection: Selection) -> Values:
     service = _get_service(sources, selection)
-    state, tone = summarize_service_state(service)
+    key = service_key(selection.project, selection.service)
+    problems = await diagnosis_panels.fetch_current_problems(sources, selection.project)
+    state, tone = summarize_service_state(service, describe_failures(problems).get(key, ""))
     is_job = service.record.spec.mode.kind in JOB_KINDS
     addresses = list_addresses(get_objects(sources), (selection.project,))
     return {
@@ -110,7 +114,7 @@ async def _load_summary(sources: PageDataSources, selection: Selection) -> Value
         "state": state,
         "tone": tone,
         "is_job": is_job,
-        "addresses": addresses.get(service_key(selection.project, selection.service), ()),
+        "addresses": addresses.get(key, ()),
     }
 
 
@@ -209,10 +213,10 @@ async def _load_images(sources: PageDataSources, selection: Selection) -> Values
 async def _load_hosts(sources: PageDataSources, selection: Selection) -> Values:
     reply = await sources.client.get_ingress()
     routes = [route for route in reply.routes if selection.project in ("", route.service.project)]
-    table = IngressView(replace(reply, routes=tuple(routes)), sources.clock.unix_s()).table()
-    troubled = {item.host for item in reply.certificates if item.problem or item.is_expiring}
-    tones = [Tone.BAD if troubled & {*status.route.hosts} else Tone.PLAIN for status in routes]
-    listing = list_table(table, routes, selection.search, ("CERTIFICATE", tones))
+    view = IngressView(replace(reply, routes=tuple(routes)), sources.clock.unix_s())
+    names = view.list_names()
+    tones = [Tone.GOOD if status.state == RouteState.UP else Tone.WARNING for status, _ in names]
+    listing = list_table(view.table(), names, selection.search, ("STATE", tones))
     return {"listing": listing, "is_enabled": reply.is_enabled}
 
 
@@ -236,18 +240,13 @@ async def _load_jobs(sources: PageDataSources, selection: Selection) -> Values:
     jobs = (await sources.client.list_jobs(selection.project, [selection.service] * is_one)).jobs
     table = JobsView(jobs, sources.clock.unix_s(), shows_all_runs=is_one).table()
     runs = [(job, run) for job in jobs for run in (job.runs if is_one else job.runs[:1]) or [None]]
-    tones = [_choose_run_tone(run) for _, run in runs]
-    listing = list_table(table, runs, selection.search, ("EXIT", tones))
+    listing = list_table(table, runs, selection.search, ("EXIT", [Tone.GOOD] * len(runs)))
     return {
         "listing": listing,
         ACTION_PROJECTS: [row.value[0].project for row in listing.rows],
         # The list also has services with one-off runs, which need a command.
         "runnable": {k for k, s in services.items() if s.record.spec.mode.kind in JOB_KINDS},
     }
-
-
-def _choose_run_tone(run: Run | None) -> Tone:
-    return Tone.BAD if run and run.exit_code else Tone.GOOD
 
 
 async def _load_risks(sources: PageDataSources, selection: Selection) -> Values:
@@ -338,12 +337,13 @@ async def _load_volume(sources: PageDataSources, selection: Selection) -> Values
     services = get_objects(sources).services
     users = {name.partition(" ")[0] for placed in volumes for name in placed.volume.mounted_by}
     users |= {slot.rpartition(".")[0] for placed in volumes for slot in placed.volume.users}
+    failures = describe_failures(await diagnosis_panels.fetch_current_problems(sources))
     return {
         "listing": list_table(VolumesView(volumes, sources.clock.unix_s()).table(), volumes),
         "notices": notices,
         ACTION_PROJECTS: [user.partition("/")[0] for user in users],
         "users": [
-            (services[key].record, *summarize_service_state(services[key]))
+            (services[key].record, *summarize_service_state(services[key], failures.get(key, "")))
             for key in sorted(users & services.keys())
         ],
     }
@@ -351,6 +351,7 @@ async def _load_volume(sources: PageDataSources, selection: Selection) -> Values
 
 LOADER_BY_PANEL: Final[Mapping[str, Loader]] = {
     "status": diagnosis_panels.load_status,
+    "subject": load_subject,
     "verdict": diagnosis_panels.load_verdict,
     "overview-nodes": overview.load_nodes,
     "overview-projects": overview.load_projects,

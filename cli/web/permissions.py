@@ -38,9 +38,14 @@ _RPCS: Final = frozenset(RPC_BY_ACTION.values())
 
 @dataclass(frozen=True, slots=True)
 class Permissions:
-    """The RPCs that a user may call, by project; "" stands for the cluster."""
+    """The RPCs that a user may call, by project; "" stands for the cluster.
+
+    Attributes:
+        problem: Why all RPCs are assumed in some project; empty: they are not.
+    """
 
     rpcs_by_project: Mapping[str, frozenset[str]]
+    problem: str = ""
 
     def allows(self, action: str, project: str = "") -> bool:
         """Return whether an action would be authorized."""
@@ -56,10 +61,15 @@ async def is_denied(sources: PageDataSources, rpc: str, project: str) -> bool:
 class _Entry(NamedTuple):
     rpcs: frozenset[str]
     expires_s: float
+    problem: str = ""  # why `rpcs` is only assumed
 
 
 class PermissionCache:
-    """One user's permissions. While no scheduler responds, the last known ones stay."""
+    """One user's permissions.
+
+    While no scheduler responds, the last known ones stay. Without any, every button is shown: a
+    missing one would look like a missing right, and a preview reports a refusal.
+    """
 
     def __init__(self) -> None:
         self._entries: dict[str, _Entry] = {}
@@ -76,19 +86,25 @@ class PermissionCache:
             if due and is_connected:
                 kept = entries if len(entries) < PROJECTS_PER_CALL_MAX else self._select(names)
                 self._entries = kept | await self._ask(sources, due)
-            return Permissions({name: entry.rpcs for name, entry in self._select(names).items()})
+            selected = self._select(names)
+            problem = max((entry.problem for entry in selected.values()), default="")
+            return Permissions({name: entry.rpcs for name, entry in selected.items()}, problem)
 
     def _select(self, names: Sequence[str]) -> dict[str, _Entry]:
         return {name: self._entries[name] for name in names if name in self._entries}
 
     async def _ask(self, sources: PageDataSources, names: Sequence[str]) -> dict[str, _Entry]:
-        ttl_s = TTL_S
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 reply = await sources.client.check_permissions(sorted(_RPCS), names)
-            rpcs = {item.project: frozenset(item.methods) for item in reply.permissions}
-        except DrayError, TimeoutError:  # a panel is useful without its buttons
-            rpcs = {name: entry.rpcs for name, entry in self._select(names).items()}
-            ttl_s = RETRY_INTERVAL_S
-        expires_s = sources.clock.monotonic_s() + ttl_s
+        except (DrayError, TimeoutError) as error:
+            expires_s = sources.clock.monotonic_s() + RETRY_INTERVAL_S
+            assumed = _Entry(_RPCS, 0.0, str(error) or f"no response within {TIMEOUT_S:g} s")
+            last = (self._entries.get(name, assumed) for name in names)
+            return {
+                name: entry._replace(expires_s=expires_s)
+                for name, entry in zip(names, last, strict=True)
+            }
+        rpcs = {item.project: frozenset(item.methods) for item in reply.permissions}
+        expires_s = sources.clock.monotonic_s() + TTL_S
         return {name: _Entry(rpcs.get(name, frozenset()), expires_s) for name in names}

@@ -101,11 +101,13 @@ async def _get_panel(request: Request) -> Response:
     with receive_warnings() as warnings:
         values = await _load_panel(name, sources, selection)
     projects = (selection.project, *values.get(ACTION_PROJECTS, ()))
+    permissions = await permission_cache.fetch(sources, projects)
     shared = {
         "selection": selection,
         "now_s": sources.clock.unix_s(),
         "identity": identity,
-        "may": (await permission_cache.fetch(sources, projects)).allows,
+        "may": permissions.allows,
+        "permissions": permissions,
     }
     return HTMLResponse(
         _render_warnings(warnings) + render(f"panels/{name}.html", {**shared, **values})

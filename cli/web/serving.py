@@ -33,7 +33,7 @@ async def serve(listener: socket.socket, context: Context) -> None:
     """Serve the dashboard until a signal arrives.
 
     Raises:
-        DrayError: The cluster cannot be reached at the start, or stops accepting the user.
+        DrayError: The cluster cannot be reached at the start.
     """
     address = f"http://127.0.0.1:{listener.getsockname()[1]}"
 
@@ -44,15 +44,20 @@ async def serve(listener: socket.socket, context: Context) -> None:
     async with open_client(context) as client:
         await client.get_cluster_info()
         context.warn("open this link; it works once, and then the next is printed. Ctrl-C stops")
-        app = create_app(
-            PageDataSources(client, cluster, SystemClock()),
-            Tokens(print_link),
-            f"{saved.user} at {saved.name}" if saved else str(client.channels.host),
-        )
-        server = create_server(app)
-        # If the watch is refused, the cached state must not be served any longer.
-        watch = asyncio.create_task(follow_cluster(cluster, client), name="watch")
-        watch.add_done_callback(lambda _: setattr(server, "should_exit", True))
+        sources = PageDataSources(client, cluster, SystemClock())
+        identity = f"{saved.user} at {saved.name}" if saved else str(client.channels.host)
+        gate = LocalGate(Tokens(print_link), Caller(sources, identity, PermissionCache()))
+        server = create_server(create_guarded_app(gate, gate.routes))
+
+        async def watch_cluster() -> None:
+            try:
+                await follow_until_refused(sources, gate)
+                context.warn(f"error: {gate.refusal}")
+            except Exception:  # the cached state must not be served any longer
+                server.should_exit = True
+                raise
+
+        watch = asyncio.create_task(watch_cluster(), name="watch")
         try:
             await server.serve([listener])
         finally:
@@ -62,10 +67,12 @@ async def serve(listener: socket.socket, context: Context) -> None:
             watch.result()
 
 
-def create_app(sources: PageDataSources, tokens: Tokens, identity: str) -> Starlette:
-    """Return the application of `dray web`; `identity` names the user and the cluster."""
-    gate = LocalGate(tokens, Caller(sources, identity, PermissionCache()))
-    return create_guarded_app(gate, gate.routes)
+async def follow_until_refused(sources: PageDataSources, gate: LocalGate) -> None:
+    """Keep the state current, then close the gate. The server stays, to tell open pages why."""
+    try:
+        await follow_cluster(sources.cluster, sources.client)
+    except DrayError as error:
+        gate.refusal = f"The cluster refuses you: {error}. Restart `dray web` once you have access."
 
 
 def create_guarded_app(gate: Gate, login_routes: Sequence[BaseRoute]) -> Starlette:

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from dray.cli.dashboard.core.list_pages import Column, ListRow, matches_filter
 from dray.cli.dashboard.core.styled_text import Tone
-from dray.cli.views.tables import Table
+from dray.cli.views.tables import Table, get_whole
 
 ROWS_MAX: Final = 200  # of one list; a filter finds the others
 _RANK_BY_TONE: Final = {Tone.BAD: 0, Tone.WARNING: 1}
@@ -105,20 +105,25 @@ def list_table(
 
     Args:
         values: The object of each row.
-        tones: The title of a column, and its tone in each row.
+        tones: The title of a column, and its tone in each row unless the table marks a failure.
     """
     assert len(values) == len(table.rows)
-    matching = [at for at, row in enumerate(table.rows) if matches_filter(" ".join(row), search)]
+    texts = (" ".join(map(get_whole, row)) for row in table.rows)
+    matching = [at for at, text in enumerate(texts) if matches_filter(text, search)]
     headings = {
         index: _build_heading(title, is_optional=title in table.optional_columns)
         for index, title in enumerate(table.columns)
         if index == 0 or any(row[index] for row in table.rows)
     }
 
+    def choose_tone(at: int, title: str) -> Tone:
+        if (at, title) in table.failing_cells:
+            return Tone.BAD
+        return tones[1][at] if title == tones[0] else Tone.PLAIN
+
     def build_row(at: int) -> Row:
-        texts, tone = table.rows[at], _CSS_BY_TONE[tones[1][at]] if tones[0] else ""
         cells = [
-            Cell(title, css + tone * (title == tones[0]), texts[index])
+            Cell(title, css + _CSS_BY_TONE[choose_tone(at, title)], table.rows[at][index])
             for index, (title, css, _) in headings.items()
         ]
         return Row(values[at], cells)

@@ -7,9 +7,11 @@ last known state stays on screen: unknown does not mean gone.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Self
 
 from dray.cli.dashboard.core.usage import node_key, service_key, task_key
+from dray.model import NodeCondition
 
 if TYPE_CHECKING:
     from dray.views import Node, ObjectChange, Project, Service, Task, WatchResponse
@@ -80,12 +82,19 @@ class ClusterState:
         self._last_up_to_date_unix_s = 0.0  # when the shown state was last known to be current
         self._disconnect_reason, self._disconnected_at_s = "", 0.0
         self._is_leader_unreachable = False
+        self._lost_manager: Node | None = None  # as it was last reported
+
+    @property
+    def lost_manager_name(self) -> str:
+        """The name of the only manager, while it does not respond; otherwise empty."""
+        return self._lost_manager.record.name if self._lost_manager else ""
 
     def apply_response(self, reply: WatchResponse, now_s: float) -> None:
         """Apply a watch response; `now_s` is the wall clock."""
         is_observed = reply.header.is_observed
         if reply.header.cluster_id is not None:
             self._disconnect_reason, self._is_leader_unreachable = "", False
+            self._restore_manager()
         if reply.is_reset or (self._pending_snapshot is None and not self.has_snapshot):
             self._pending_snapshot, self._is_pending_complete = ClusterObjects(), False
         elif self._pending_snapshot is None and self._has_leader and not is_observed:
@@ -113,10 +122,32 @@ class ClusterState:
         """Record that the connection broke; the next response clears that."""
         self._disconnected_at_s = self._disconnected_at_s if self._disconnect_reason else now_s
         self._disconnect_reason = reason
+        managers = [node for node in self.displayed.nodes.values() if node.record.is_manager]
+        if len(managers) == 1 and not (self._lost_manager or self._is_leader_unreachable):
+            # No daemon is left that could report it.
+            node = self._lost_manager = managers[0]
+            self._display_node(
+                replace(
+                    node,
+                    condition=NodeCondition.DOWN,
+                    condition_since_unix_s=self._disconnected_at_s,
+                    condition_reason="it is the only manager, and does not respond from here",
+                )
+            )
+
+    def _restore_manager(self) -> None:
+        if self._lost_manager is not None:
+            self._display_node(self._lost_manager)
+            self._lost_manager = None
+
+    def _display_node(self, node: Node) -> None:
+        self.displayed.nodes[node_key(node.record.name)] = node
+        self.change_counter += 1
 
     def mark_manager_reachable(self) -> None:
         """Record that a manager responds; if the watch is broken, the leader does not."""
         self._is_leader_unreachable = bool(self._disconnect_reason)
+        self._restore_manager()
 
     def is_disconnected_for(self, duration_s: float, now_s: float) -> bool:
         """Return whether the connection has been broken for longer than a duration."""
@@ -132,6 +163,8 @@ class ClusterState:
         if not self.has_snapshot:
             return self._disconnect_reason
         if self.is_disconnected_for(OUTAGE_GRACE_S, now_s):
+            if name := self.lost_manager_name:
+                return f"{name}, the only manager, is down or cannot be reached; {age}"
             return f"No connection; {age}. Retrying: {self._disconnect_reason}"
         if self._pending_snapshot is not None and self._is_pending_complete:
             return f"There is no leader at the moment; {since}"

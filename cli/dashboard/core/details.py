@@ -9,8 +9,8 @@ from dray.cli.core.storage_pruning import ClusterImage, NodeVolume
 from dray.cli.dashboard.core.list_pages import (
     ListRow,
     node_tone,
+    summarize_project_state,
     summarize_service_state,
-    summarize_slot_states,
     task_tone,
 )
 from dray.cli.dashboard.core.page_locations import PageKind
@@ -24,6 +24,7 @@ from dray.cli.views.diagnosis import (
 )
 from dray.cli.views.jobs import job_lines, job_to_json
 from dray.cli.views.problems import problem_to_json
+from dray.cli.views.tables import get_whole
 from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import (
     format_age,
@@ -82,11 +83,11 @@ def detail_lines(
         case PageKind.TASKS | PageKind.USE:
             texts = _describe_task(value, now_s)
         case PageKind.SERVICES:
-            texts = _describe_service(value, now_s)
+            texts = _describe_service(value, entry.failure, now_s)
         case PageKind.JOBS:
             texts = [(line, Tone.PLAIN) for line in job_lines(value)]
         case PageKind.PROJECTS:
-            texts = _describe_project(value, objects)
+            texts = _describe_project(value, entry.failure, objects)
         case PageKind.NODES:
             texts = describe_node(value, now_s)
         case PageKind.EVENTS:
@@ -98,12 +99,12 @@ def detail_lines(
         case PageKind.VOLUMES:
             texts = _describe_volume(value, now_s)
         case PageKind.ROUTES:
-            named = list(zip(titles, value, strict=True))[1:]
+            named = list(zip(titles, map(get_whole, value), strict=True))[1:]
             texts = [
                 (f"{title.lower()} {text}" if text else "", Tone.PLAIN) for title, text in named
             ]
         case _:
-            _, before, after, tasks = value  # of a diff
+            _, before, after, tasks = map(get_whole, value)  # of a diff
             texts = [(f"before: {before or '(not set)'}", Tone.PLAIN)]
             texts += [(f"after: {after or '(not set)'}", Tone.PLAIN), (f"tasks {tasks}", Tone.DIM)]
     lines = [
@@ -171,9 +172,9 @@ def _describe_task(task: Task, now_s: float) -> _StyledLines:
     ]
 
 
-def _describe_service(service: Service, now_s: float) -> _StyledLines:
+def _describe_service(service: Service, failure: str, now_s: float) -> _StyledLines:
     record, rollout = service.record, service.rollout
-    state, tone = summarize_service_state(service)
+    state, tone = summarize_service_state(service, failure)
     by = f" by {record.by}" if record.by else ""
     since = format_age(record.created_unix_s, now_s)
     changed = f", changed {since} ago{by}" if since else ""
@@ -186,8 +187,8 @@ def _describe_service(service: Service, now_s: float) -> _StyledLines:
     return texts
 
 
-def _describe_project(project: Project, objects: ClusterObjects) -> _StyledLines:
-    state, tone = summarize_slot_states(project.slots)
+def _describe_project(project: Project, failure: str, objects: ClusterObjects) -> _StyledLines:
+    state, tone = summarize_project_state(project, failure)
     texts = [(f"{state}; {pluralize(project.services, 'service')}", tone)]
     for service in objects.services.values():
         if service.record.project == project.name:

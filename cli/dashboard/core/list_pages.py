@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from dray.cli.core.storage_pruning import ClusterImage, NodeVolume, volume_display_name
 from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.styled_text import Tone
-from dray.cli.dashboard.core.usage import Usage, service_key
+from dray.cli.dashboard.core.usage import Usage
 from dray.cli.views.jobs import JobsView
+from dray.cli.views.problems import describe_failures
 from dray.cli.views.tables import Table
 from dray.cli.views.tasks import format_state_with_health, task_restart_count
 from dray.cli.views.text import (
@@ -24,7 +25,6 @@ from dray.cli.views.text import (
     is_connected,
     list_faults,
 )
-from dray.cluster.problem_kinds import ProblemKind
 from dray.images import abbreviate_digests
 from dray.units import format_size
 from dray.views import SlotState
@@ -33,7 +33,7 @@ from dray.views.text import CRASH_LOOP_LABEL, enum_name, format_ports, pluralize
 if TYPE_CHECKING:
     from dray.cli.dashboard.core.cluster_state import ClusterObjects
     from dray.model import ProjectSpec
-    from dray.views import Node, Problem, Service, SlotStateCount, Task
+    from dray.views import Node, Problem, Project, Service, SlotStateCount, Task
 
 
 NODE_NAMES_SHOWN_MAX: Final = 3  # of nodes in one cell
@@ -41,9 +41,6 @@ _DIGITS_PATTERN: Final = re.compile(r"(\d{1,99})")  # Python refuses numbers of 
 _STATES_WORST_FIRST: Final = (  # a group shows the first of these that occurs
     *(SlotState.FAILED, SlotState.UNHEALTHY, SlotState.PENDING, SlotState.UNKNOWN),
     *(SlotState.STARTING, SlotState.STOPPING, SlotState.RUNNING, SlotState.COMPLETED),
-)
-_FAILURE_KINDS: Final = frozenset(
-    {ProblemKind.CRASH_LOOP, ProblemKind.REPLICAS, ProblemKind.PORT, ProblemKind.ROUTE}
 )
 _TONE_BY_SLOT_STATE: Final = {
     SlotState.RUNNING: Tone.GOOD,
@@ -163,8 +160,13 @@ def summarize_slot_states(slots: Sequence[SlotStateCount]) -> tuple[str, Tone]:
     return f"{number}{enum_name(worst)}", state_tone(worst)
 
 
-def summarize_service_state(service: Service) -> tuple[str, Tone]:
-    """Return how a service is, in a few words: its update first, then its worst task."""
+def summarize_service_state(service: Service, failure: str = "") -> tuple[str, Tone]:
+    """Return how a service is, in a few words; `failure` is that of `describe_failures`."""
+    return _apply_failure(_summarize_replicas(service), failure)
+
+
+def _summarize_replicas(service: Service) -> tuple[str, Tone]:
+    """Return a service's update first, then its worst task."""
     rollout = service.rollout
     if (
         rollout is not None
@@ -183,23 +185,16 @@ def summarize_service_state(service: Service) -> tuple[str, Tone]:
     return summarize_slot_states(service.slots)
 
 
-def _project_state(project: Any) -> tuple[str, Tone]:
+def summarize_project_state(project: Project, failure: str = "") -> tuple[str, Tone]:
+    """Return how a project is, in a few words; `failure` is that of `describe_failures`."""
     if project.is_removing:
         return "being removed", Tone.WARNING
-    return summarize_slot_states(project.slots)
+    return _apply_failure(summarize_slot_states(project.slots), failure)
 
 
-def _describe_failures(problems: Iterable[Problem]) -> dict[str, str]:
-    """Return the states of the projects and services that have a problem, by their keys.
-
-    Their containers may run, as between two crashes or while their requests fail.
-    """
-    failures: dict[str, str] = {}
-    for problem in problems:
-        if problem.service and problem.kind in _FAILURE_KINDS:
-            failures.setdefault(problem.project, f"{problem.service} failing")
-            failures[service_key(problem.project, problem.service)] = "failing"
-    return failures
+def _apply_failure(state: tuple[str, Tone], failure: str) -> tuple[str, Tone]:
+    """Replace a state that suggests that nothing is wrong."""
+    return (failure, Tone.BAD) if failure and state[1] in (Tone.GOOD, Tone.DIM) else state
 
 
 def node_tone(node: Node) -> Tone:
@@ -287,10 +282,9 @@ def _count_column(
     )
 
 
-def _state_column(summarize: Callable[[Any], tuple[str, Tone]]) -> Column:
+def _state_column(summarize: Callable[[Any, str], tuple[str, Tone]]) -> Column:
     def describe(entry: ListRow) -> tuple[str, Tone]:
-        text, tone = summarize(entry.value)
-        return (entry.failure, Tone.BAD) if entry.failure and tone is Tone.GOOD else (text, tone)
+        return summarize(entry.value, entry.failure)
 
     return Column(
         "STATE",
@@ -358,7 +352,7 @@ _SERVICE_COLUMNS: Final = (
 )
 _PROJECT_COLUMNS: Final = (
     _name_column("PROJECT"),
-    _state_column(_project_state),
+    _state_column(summarize_project_state),
     _count_column(
         "READY",
         lambda item: f"{_running_count(item.slots)}/{sum(slot.count for slot in item.slots)}",
@@ -511,6 +505,7 @@ def _format_image_users(image: ClusterImage) -> str:
 
 def table_columns(table: Table) -> tuple[Column, ...]:
     """Return the columns of a table that a command would print; its rows are the values."""
+    failing = {(table.rows[number], title) for number, title in table.failing_cells}
 
     def column(at: int, title: str) -> Column:
         spare = table.optional_columns.index(title) + 1 if title in table.optional_columns else 0
@@ -519,6 +514,7 @@ def table_columns(table: Table) -> tuple[Column, ...]:
             lambda entry, _: entry.value[at],
             lambda entry: natural_sort_key(entry.value[at]),
             drop_priority=spare and len(table.optional_columns) + 1 - spare,
+            cell_tone=lambda entry: Tone.BAD if (entry.value, title) in failing else Tone.PLAIN,
         )
 
     return tuple(column(at, title) for at, title in enumerate(table.columns))
@@ -566,7 +562,7 @@ def page_entries(
     problems: Iterable[Problem] = (),
 ) -> list[ListRow]:
     """Return a page's entries, unsorted."""
-    failures = _describe_failures(problems)
+    failures = describe_failures(problems)
     match place.kind:
         case PageKind.PROJECTS:
             return [

@@ -4,9 +4,10 @@
 const RETRY_INTERVAL_S = 2;
 const RETRY_INTERVAL_S_MAX = 15;
 const STALL_TIMEOUT_S = 10;
+const PAUSE_CHECK_INTERVAL_S = 0.25;
 const NO_RESPONSE = "The dashboard's server does not respond.";
 const SCROLLABLE = ".scroll, section.text";
-const FOCUSABLE = "a, button, input:not([type=hidden]), select, [tabindex]";
+const FOCUSABLE = "a, button, input:not([type=hidden]), select, summary, [tabindex]";
 const dialog = document.querySelector("dialog");
 const confirmButton = document.querySelector("#confirm");
 const progress = document.querySelector("#progress");
@@ -36,25 +37,35 @@ function showError(element, message = "") {
   element.hidden = !message;
 }
 
-// An update would discard what the user has typed, selected or scrolled to.
-function isInUse(content) {
-  const selection = getSelection();
-  return (
-    (!selection.isCollapsed && content.contains(selection.anchorNode)) ||
-    content.querySelector("input:focus, :active") ||
-    content.querySelector(".log")?.scrollTop < -1
-  );
+// Returns what the user is doing that an update would disturb; empty: nothing.
+function describeUse(content) {
+  const [selection, input] = [getSelection(), content.querySelector("input:focus")];
+  if (dialog.open) return "the dialog is open";
+  if (selection.type === "Range" && selection.containsNode(content, true) && !input) return "text is selected";
+  if (input && input.value !== input.defaultValue) return "you type";
+  if (content.querySelector(".log")?.scrollTop < -1) return "you read earlier lines";
+  return content.querySelector(":active") ? "you click" : "";
 }
 
-// Keeps the focus on the same link or button, even if its row has moved. If that is gone, the panel
-// gets the focus, never another button.
+// Marks a panel as paused for as long as it is in use.
+async function pause(panel, content) {
+  for (let use; (use = describeUse(content)); await waitForUpdate(PAUSE_CHECK_INTERVAL_S)) {
+    panel.dataset.paused = `Paused while ${use}`;
+  }
+  delete panel.dataset.paused;
+}
+
+// Keeps long values open, and the focus on the same control even if its row has moved. If that is
+// gone, the panel gets the focus, never another button.
 function replaceContent(content, html) {
   const identify = (element) =>
     element.outerHTML.slice(0, 200) + (element.form ? new URLSearchParams(new FormData(element.form)) : "");
-  const key = (element) => (element.matches("[tabindex]") ? element.className : element.href ?? identify(element));
+  const key = (element) => (element.matches("[tabindex]") ? element.className : element.href ?? (element.name || identify(element)));
   const focused = content.contains(document.activeElement) && key(document.activeElement);
   const { scrollLeft, scrollTop } = content.querySelector(SCROLLABLE) ?? {};
+  const opened = new Set([...content.querySelectorAll("details[open]")].map((details) => details.textContent));
   content.innerHTML = html;
+  for (const details of content.querySelectorAll("details")) details.open ||= opened.has(details.textContent);
   if (scrollLeft || scrollTop) content.querySelector(SCROLLABLE)?.scrollTo(scrollLeft, scrollTop);
   if (!focused) return;
   content.tabIndex = -1;
@@ -98,14 +109,20 @@ async function poll(panel) {
     let interval = Number(panel.dataset.interval);
     try {
       const html = shown === undefined || !isHidden(panel) ? await fetchPanel(panel) : shown;
-      if (html !== shown && !isInUse(content) && !(shown && dialog.open)) {
-        const isFirst = shown === undefined;
-        replaceContent(content, (shown = html));
-        if (isFirst) document.querySelector(":target")?.scrollIntoView();
-      }
       showError(error);
       panel.classList.remove("stale");
       failures = 0;
+      if (html !== shown) {
+        const isFirst = shown === undefined;
+        if (!isFirst && describeUse(content)) {
+          await pause(panel, content);
+          continue;
+        }
+        replaceContent(content, (shown = html));
+        if (isFirst) document.querySelector(":target")?.scrollIntoView();
+        const successor = location.pathname === "/service" && content.querySelector(".successor");
+        if (successor) location.replace(successor.href);
+      }
     } catch (reason) {
       if (reason instanceof Unreachable) showFailure(reason.message);
       else showError(error, reason.message);
@@ -195,6 +212,7 @@ async function confirmAction(form) {
     }
   };
   accepted.textContent = progress.textContent = "";
+  form.reset(); // what was typed has been used, and must not pause the panel
   dialog.showModal();
 }
 
@@ -202,7 +220,7 @@ dialog.addEventListener("close", () => dispatchEvent(new Event("changed")));
 
 // Not every browser opens the <details> that a link leads into.
 addEventListener("hashchange", () => document.querySelector("details:has(:target)")?.setAttribute("open", ""));
-document.addEventListener("toggle", () => dispatchEvent(new Event("changed")), true);
+document.addEventListener("toggle", ({ target }) => target.querySelector(".panel") && dispatchEvent(new Event("changed")), true);
 
 // One action at a time: a late response must not change the dialog of another one.
 let isPreviewing = false;

@@ -9,8 +9,11 @@ from typing import NamedTuple
 
 from dray.cli.dashboard.core.cluster_state import ClusterState
 from dray.cli.dashboard.page_loaders import PageDataSources
+from dray.cli.web.current_user import Caller
+from dray.cli.web.local_login import LocalGate
+from dray.cli.web.permissions import PermissionCache
 from dray.cli.web.request_guard import Tokens
-from dray.cli.web.serving import create_app
+from dray.cli.web.serving import create_guarded_app
 from dray.clock import ManualClock
 from dray.views import (
     Diagnosis,
@@ -62,8 +65,9 @@ class Dashboard:
         tokens = Tokens(self.codes.append)
         self.token = tokens.redeem(self.codes[0])
         self.clock = ManualClock(unix_s=NOW_S)
-        sources = PageDataSources(self.client, self.cluster, self.clock)
-        self.app = create_app(sources, tokens, "ann at prod")
+        self.sources = PageDataSources(self.client, self.cluster, self.clock)
+        self.gate = LocalGate(tokens, Caller(self.sources, "ann at prod", PermissionCache()))
+        self.app = create_guarded_app(self.gate, self.gate.routes)
 
     async def request(self, method, url, **headers):
         """Send a request; `headers` replace those of the browser."""

@@ -99,9 +99,15 @@ async def test_a_failing_or_missing_backup_comes_before_a_good_one():
     """An empty list means that there is no data."""
     dashboard, saved = Dashboard(), RunHistory(NOW_S - 60)
     volumes = (
-        ProtectedVolume("shop", "good", target="nas", backups=saved),
-        ProtectedVolume("shop", "new", target="nas"),
-        ProtectedVolume("shop", "refused", target="nas", backups=replace(saved, problem="full")),
+        ProtectedVolume("shop", "good", target="nas", schedule="@daily", backups=saved),
+        ProtectedVolume("shop", "new", target="nas", schedule="@daily"),
+        ProtectedVolume(
+            "shop",
+            "refused",
+            target="nas",
+            schedule="@daily",
+            backups=replace(saved, problem="full"),
+        ),
     )
     reply = ListProtectedVolumesResponse(HEADER, volumes, lists_unprotected=True)
     dashboard.client.list_protected_volumes = respond_with(reply)
@@ -184,18 +190,21 @@ async def test_a_panel_stops_waiting_for_a_cluster_that_does_not_respond(monkeyp
 
 
 async def test_buttons_follow_a_changed_role_and_survive_a_failed_query():
-    """After a failure, the last known permissions hold."""
+    """After a failure, the last known permissions hold. Without any, the header says why."""
     dashboard = Dashboard()
     allowed = await dashboard.client.check_permissions(sorted(permissions._RPCS), ["", "shop"])
-    for result, has_buttons in (
-        (Unavailable("gone"), False),
-        (allowed, True),
-        (Unavailable("gone"), True),
-        (CheckPermissionsResponse(HEADER), False),
+    for result, has_buttons, has_notice in (
+        (Unavailable("gone"), True, True),
+        (Unavailable("gone"), True, True),
+        (allowed, True, False),
+        (Unavailable("gone"), True, False),
+        (CheckPermissionsResponse(HEADER), False, False),
+        (Unavailable("gone"), False, False),
     ):
         dashboard.client.check_permissions = respond_with(result)
         await dashboard.clock.advance(TTL_S + 1)
         assert ("data-action" in await get_panel(dashboard, "summary")) is has_buttons
+        assert ("has failed: gone" in await get_panel(dashboard, "status")) is has_notice
 
 
 def test_only_addresses_that_a_browser_can_open_are_links():
