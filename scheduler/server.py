@@ -58,6 +58,7 @@ from dray.scheduler.features.reboots.feature import REBOOTS
 from dray.scheduler.features.risks.feature import RISKS
 from dray.scheduler.features.support.feature import SUPPORT
 from dray.scheduler.features.sync.feature import SYNC
+from dray.scheduler.features.sync.webhooks import WebhookServer
 from dray.scheduler.features.takeovers.feature import TAKEOVERS
 from dray.scheduler.features.upgrades.feature import UPGRADES
 from dray.scheduler.features.usage.feature import USAGE
@@ -205,6 +206,7 @@ class Server:
             stack.push_async_callback(app.peers.close)
             monitoring = MonitoringService(app, self._metrics, self._started_unix_s)
             parts.nodes.read_metrics = monitoring.read
+            parts.nodes.serve_webhook = app.get(WebhookServer).serve
             await stack.enter_async_context(self._serve_grpc(parts, app, tls))
             metrics = MetricsServer(monitoring.create_collector, settings.metrics_listen)
             await asyncio.to_thread(metrics.start)

@@ -9,7 +9,6 @@ import argparse
 import functools
 import re
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.base.arguments import add_actions, add_format_flag, add_wait_flags
@@ -20,7 +19,6 @@ from dray.errors import NotFound, UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.cluster.ingress import Acme
 
 
 EXAMPLES = {
@@ -40,20 +38,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
     actions = add_actions(parser)
     enable = actions.add_parser(
-        "enable", help="run proxies, or change their settings; they use the ports 80 and 443"
+        "enable",
+        help="run proxies on the ports 80 and 443, or change the given settings; `none` clears one",
     )
     enable.add_argument(
         "--nodes",
         nargs="+",
         metavar="NODE",
-        help="only on these nodes (default: on all, also on later ones)",
+        help="only on these nodes; `all`, as at first, includes later ones",
     )
     enable.add_argument(
         "--image", help="Caddy 2.6 or later (default: the image in use, or else caddy:2.11.9)"
     )
     enable.add_argument(
         "--email",
-        default="",
         help="contact address of a new ACME account; expiry warnings come from `dray status`, "
         "not by email",
     )
@@ -61,17 +59,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--acme-url",
         metavar="URL",
         help="directory URL of the certificate authority; using it accepts its terms "
-        "(default: that of Let's Encrypt)",
+        "(at first: that of Let's Encrypt)",
     )
     enable.add_argument(
         "--acme-authority",
-        type=Path,
         metavar="FILE",
         help="PEM file to check that server's own certificate with",
     )
     enable.add_argument(
         "--acme-eab-key-id",
-        default="",
         metavar="ID",
         help="key id for external account binding (EAB), which some CAs require",
     )
@@ -81,7 +77,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="file with the HMAC key for EAB; -: standard input",
     )
     enable.add_argument(
-        "--access-log", action="store_true", help="log every request: `dray logs -p dray-ingress`"
+        "--access-log",
+        action=argparse.BooleanOptionalAction,
+        help="log every request: `dray logs -p dray-ingress`",
     )
     _add_proxy_flags(enable)
     add_wait_flags(enable)
@@ -109,20 +107,20 @@ def _add_proxy_flags(enable: argparse.ArgumentParser) -> None:
         "--trusted-proxies",
         metavar="CIDR",
         help="take the client's address and scheme from the X-Forwarded- headers of these load "
-        "balancers or CDN servers; stays set until `none`",
+        "balancers or CDN servers",
     )
     add_list_flag(
         "--proxy-protocol",
         dest="proxy_protocol_from",
         metavar="CIDR",
-        help="accept the PROXY protocol from these TCP load balancers; stays set until `none`",
+        help="accept the PROXY protocol from these TCP load balancers",
     )
     add_list_flag(
         "--keep-headers",
         dest="kept_headers",
         metavar="NAME",
         help="pass on these request headers, which Caddy drops for an underscore or a dot in the "
-        "name; stays set until `none`",
+        "name",
     )
 
 
@@ -158,52 +156,41 @@ def run(args: argparse.Namespace, context: Context) -> int:
 def _enable_ingress(args: argparse.Namespace, context: Context) -> int:
     import asyncio
 
-    from dray.cli.workflows.ingress.proxy_options import parse_acme_settings
+    from dray.cli.workflows.ingress.proxy_options import parse_ingress_flags
 
-    return asyncio.run(_deploy_proxies(args, context, parse_acme_settings(args)))
+    return asyncio.run(_deploy_proxies(args, context, parse_ingress_flags(args)))
 
 
-async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
+async def _deploy_proxies(
+    args: argparse.Namespace, context: Context, changes: dict[str, object]
+) -> ExitCode:
     from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.ingress.auto_enable import clear_on_demand_label
     from dray.cli.workflows.ingress.certificate_renewal import warn_of_kept_certificates
-    from dray.cli.workflows.ingress.proxy_options import (
-        check_caddy_version,
-        choose_default_image,
-        choose_setup,
-        find_deployed_setup,
-        parse_proxy_flags,
-    )
+    from dray.cli.workflows.ingress.proxy_options import check_caddy_version, choose_default_image
     from dray.cli.workflows.wait.converged import report_changes_and_wait
-    from dray.cluster.ingress import proxy_project
+    from dray.client import Write
+    from dray.cluster.ingress import FALLBACK_IMAGE, IMAGE, PROXY
 
-    option_changes = parse_proxy_flags(args)
     async with open_client(context) as client:
-        deployed = await find_deployed_setup(client)
-        image = args.image or (
-            None if deployed else await choose_default_image(client, context.warn)
-        )
-        setup = choose_setup(deployed, image, option_changes, context.warn)
-        is_same_image = deployed is not None and deployed.image == setup.image
-        if is_same_image:
-            await check_caddy_version(client, setup)
-        if args.nodes:
+        is_enabled = (await client.get_ingress()).is_enabled
+        if is_enabled:
+            preview = await client.update_ingress(changes, Write(dry_run=True))
+            await check_caddy_version(client, preview.settings)
+        elif not args.image:
+            changes["image"] = await choose_default_image(client, context.warn)
+        if changes.get("needs_node_label"):
             await _label_proxy_nodes(client, frozenset(args.nodes))
-        project = proxy_project(
-            setup.image,
-            acme,
-            is_everywhere=not args.nodes,
-            has_access_log=args.access_log,
-            options=setup.options,
-        )
-        reply = await client.apply_project(project)
+        reply = await client.update_ingress(changes)
+        if not args.image and (image := reply.settings.image) not in (IMAGE, FALLBACK_IMAGE):
+            context.warn(f"the proxies keep {image}; `--image {IMAGE}` runs the tested version")
         await clear_on_demand_label(client)
-        await warn_of_kept_certificates(client, context, acme)
-        view = ChangesView(project.name, reply.revision, reply.services)
+        await warn_of_kept_certificates(client, context, reply.settings.acme_url)
+        view = ChangesView(PROXY.project, reply.revision, reply.services)
         exit_code = await report_changes_and_wait(client, context, args, view)
-        if not is_same_image:  # only a running proxy tells its version
-            await check_caddy_version(client, setup)
+        if "image" in changes:  # only a running proxy tells its version
+            await check_caddy_version(client, reply.settings)
         return exit_code
 
 

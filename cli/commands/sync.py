@@ -19,11 +19,12 @@ from dray.errors import UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.views import SyncCredentials
 
 
 EXAMPLES = {
     "dray sync add https://example.com/shop.git": "deploy shop from the branch main",
+    "dray sync set shop --branch release": "change one option, and keep the others",
+    "dray sync set shop --webhook": "print the URL and a new secret for a push webhook",
     "dray sync ls": "show commits, errors and drift",
     "dray sync run --force shop": "overwrite manual changes",
     "dray sync pause shop": "deploy no commits for now",
@@ -32,6 +33,8 @@ EXAMPLES = {
 }
 
 _CREDENTIAL_CHARACTERS_MAX: Final = 65_536
+_WEBHOOK_SECRET_BYTES: Final = 32
+_NONE: Final = "none"
 # By field of `SyncCredentials`. All are files, since other users can read command lines.
 _CREDENTIAL_FLAGS: Final = {
     "password": ("--password-file", "the password or access token for https"),
@@ -47,8 +50,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
     actions = add_actions(parser)
     adding = actions.add_parser("add", help="deploy a project from a branch, now and on each push")
-    _add_source_flags(adding)
-    _add_credential_flags(adding)
+    add = adding.add_argument
+    add("url", metavar="URL", help="the repository: https://HOST/PATH or USER@HOST:PATH")
+    add("-p", "--project-name", metavar="NAME", help="the project (default: the repository's name)")
+    add("--replace", action="store_true", help="take over an existing project, or replace its sync")
+    setting = actions.add_parser(
+        "set", help="change the given options of a sync; `none` clears a list or a credential"
+    )
+    setting.add_argument("--url", help="the repository; another server gets none of the old login")
+    for action, switch in ((adding, "store_true"), (setting, argparse.BooleanOptionalAction)):
+        _add_source_flags(action, switch)
+        _add_credential_flags(action)
     listing = actions.add_parser("ls", help="list syncs with their commits, states and drift")
     listing.add_argument("project", metavar="PROJECT", nargs="?", default="", help="only this one")
     add_format_flag(listing)
@@ -61,44 +73,50 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     pausing = actions.add_parser("pause", help="stop deploying new commits")
     resuming = actions.add_parser("resume", help="deploy new commits again")
     removing = actions.add_parser("rm", help="remove a sync; its project keeps running")
-    for action in (running, pausing, resuming, removing):
+    for action in (setting, running, pausing, resuming, removing):
         action.add_argument("project", metavar="PROJECT", help="the project")
-    for action in (adding, running):
+    for action in (adding, setting, running):
         add_wait_flags(action)
 
 
-def _add_source_flags(parser: argparse.ArgumentParser) -> None:
+def _add_source_flags(parser: argparse.ArgumentParser, switch: str | type[argparse.Action]) -> None:
+    """Add a flag for each field of `SyncSpec`, stored under its name, and None if not given."""
     add = parser.add_argument
-    add("url", metavar="URL", help="the repository: https://HOST/PATH or USER@HOST:PATH")
-    add("-p", "--project-name", metavar="NAME", help="the project (default: the repository's name)")
-    add("--branch", default="main", metavar="NAME", help="the branch (default: main)")
-    for flags, metavar, text in (
-        (("-f", "--file"), "PATH", "a Compose file, from the repository's root"),
-        (("--env-file",), "PATH", "variables instead of .env, from the repository's root"),
-        (("--profile",), "NAME", "activate a profile"),
+    add("--branch", metavar="NAME", help="the branch (at first: main)")
+    for flags, name, metavar, text in (
+        (("-f", "--file"), "files", "PATH", "a Compose file, from the repository's root"),
+        (("--env-file",), "env_files", "PATH", "variables instead of .env, from that root"),
+        (("--profile",), "profiles", "NAME", "activate a profile"),
     ):
-        add(*flags, action="append", default=[], metavar=metavar, help=f"{text}; repeatable")
+        add(*flags, dest=name, action="append", metavar=metavar, help=f"{text}; repeatable")
     add(
         "--interval",
+        dest="interval_s",
         type=parse_duration_s,
-        default=5.0,
         metavar="DURATION",
-        help="time between two polls (default: 5s)",
+        help="time between two polls (at first: 5s)",
     )
-    add("--remove-orphans", action="store_true", help="remove services that a commit deletes")
-    add("--allow-ignored", action="store_true", help="deploy although some keys have no effect")
-    add("--replace", action="store_true", help="take over an existing project, or replace its sync")
+    for flag, text in (
+        ("--remove-orphans", "remove services that a commit deletes"),
+        ("--allow-ignored", "deploy although some keys have no effect"),
+    ):
+        add(flag, action=switch, default=None, help=text)
     add("--user", default="", metavar="NAME", help="deploy with this user's rights (admins only)")
 
 
 def _add_credential_flags(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--username", default="", metavar="NAME", help="the user for https")
+    parser.add_argument("--username", metavar="NAME", help="the user for https")
     for name, (flag, text) in _CREDENTIAL_FLAGS.items():
         parser.add_argument(flag, dest=name, metavar="FILE", help=text)
     parser.add_argument(
+        "--webhook",
+        action="store_true",
+        help="create a webhook secret, unless one is given, and print it with the webhook's URL",
+    )
+    parser.add_argument(
         "--registry-auth",
+        dest="registry_logins",
         action="append",
-        default=[],
         metavar="REGISTRY",
         help="pull images with your `docker login` for this registry; repeatable",
     )
@@ -113,41 +131,87 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _add_sync(client: Client, args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
-    from dray.views import SyncSpec
+    from dray.utils.partial_update import set_fields
+    from dray.views import SyncCredentials, SyncSpec
 
     repository = re.split("[/:@]", args.url.partition("?")[0].rstrip("/"))[-1]
     project = args.project_name or repository.removesuffix(".git").lower()
-    spec = SyncSpec(
-        args.url,
-        args.branch,
-        tuple(args.file),
-        tuple(args.env_file),
-        tuple(args.profile),
-        args.interval,
-        args.remove_orphans,
-        args.allow_ignored,
-    )
-    credentials = await asyncio.to_thread(_read_credentials, args, context)
+    options = await asyncio.to_thread(_read_options, args, context)
+    spec, credentials = set_fields(SyncSpec(""), options), set_fields(SyncCredentials(), options)
     reply = await client.set_sync(project, spec, credentials, user=args.user, replace=args.replace)
     print(f"{project}: follows {spec.branch} of {spec.url}", file=context.out)
-    return await _wait_unless_detached(client, args, context, project, reply.revision)
+    return await _finish_setup(client, args, context, project, reply.revision, options)
 
 
-def _read_credentials(args: argparse.Namespace, context: Context) -> SyncCredentials:
+async def _change_sync(client: Client, args: argparse.Namespace, context: Context) -> ExitCode:
+    import asyncio
+
+    options = await asyncio.to_thread(_read_options, args, context)
+    if not options and not args.user:
+        raise UsageError("name an option to change", hint="see `dray sync set --help`")
+    reply = await client.update_sync(args.project, options, user=args.user)
+    print(f"{args.project}: sync changed", file=context.out)
+    return await _finish_setup(client, args, context, args.project, reply.revision, options)
+
+
+async def _finish_setup(
+    client: Client,
+    args: argparse.Namespace,
+    context: Context,
+    project: str,
+    revision: int,
+    options: Mapping[str, object],
+) -> ExitCode:
+    """Wait, and print what the webhook needs. Its host name may come with the first deployment."""
+    if args.webhook and args.webhook_secret is None:
+        print(f"webhook secret: {options['webhook_secret']}", file=context.out, flush=True)
+    status = await _wait_unless_detached(client, args, context, project, revision)
+    if options.get("webhook_secret"):
+        syncs = (await client.list_syncs(project)).syncs
+        if url := next((sync.webhook_url for sync in syncs if sync.project == project), ""):
+            print(f"webhook URL: {url}", file=context.out)
+        else:
+            context.warn(
+                f"the ingress serves the webhook once {project} or the dashboard has an HTTPS "
+                f"host name; `dray sync ls {project}` then shows its URL"
+            )
+    return status
+
+
+def _read_options(args: argparse.Namespace, context: Context) -> dict[str, object]:
+    """Return the fields of `SyncSpec` and `SyncCredentials` that the command line sets."""
+    import dataclasses
+    import secrets
+
+    from dray.views import SyncCredentials, SyncSpec
+
+    options: dict[str, object] = {}
+    for field in (*dataclasses.fields(SyncSpec), *dataclasses.fields(SyncCredentials)):
+        name, value = field.name, getattr(args, field.name, None)
+        if args.action == "set" and value in (_NONE, [_NONE]) and field.default in ("", ()):
+            options[name] = field.default
+        elif value is None:
+            continue
+        elif name in _CREDENTIAL_FLAGS:
+            options[name] = _read_credential(_CREDENTIAL_FLAGS[name][0], value)
+        elif name == "registry_logins":
+            options[name] = _read_registry_logins(set(value), context)
+        else:
+            options[name] = tuple(value) if isinstance(value, list) else value
+    if options.get("password") == "":
+        options.setdefault("username", "")
+    if args.webhook:
+        options.setdefault("webhook_secret", secrets.token_hex(_WEBHOOK_SECRET_BYTES))
+    return options
+
+
+def _read_registry_logins(registries: set[str], context: Context) -> tuple[tuple[str, str], ...]:
     from dray.access.registry_logins import read_registry_credentials
-    from dray.views import SyncCredentials
 
-    registries = set(args.registry_auth)
     logins = read_registry_credentials(registries, dict(context.settings.environment), context.warn)
     if missing := sorted(registry for registry in registries if not logins.get(registry)):
         raise UsageError(f"you have no login for {missing[0]}", hint="run `docker login` first")
-    texts = {
-        name: _read_credential(flag, path)
-        for name, (flag, _) in _CREDENTIAL_FLAGS.items()
-        if (path := getattr(args, name)) is not None
-    }
-    pairs = tuple(sorted((registry, login.decode()) for registry, login in logins.items()))
-    return SyncCredentials(username=args.username, registry_logins=pairs, **texts)
+    return tuple(sorted((registry, login.decode()) for registry, login in logins.items()))
 
 
 def _read_credential(flag: str, path: str) -> str:
@@ -167,6 +231,9 @@ async def _list_syncs(client: Client, args: argparse.Namespace, context: Context
 
     reply = await client.list_syncs(args.project)
     context.print_result(SyncsView(reply.syncs, client.clock.unix_s()))
+    for sync in reply.syncs if args.project and context.is_table else ():
+        if sync.webhook_url:
+            print(f"\nwebhook URL: {sync.webhook_url}", file=context.out)
     return ExitCode.CONVERGED
 
 
@@ -205,6 +272,7 @@ _HANDLERS_BY_ACTION: Final[
     Mapping[str, Callable[[Client, argparse.Namespace, Context], Awaitable[ExitCode]]]
 ] = {
     "add": _add_sync,
+    "set": _change_sync,
     "ls": _list_syncs,
     "run": _run_sync,
     "pause": _pause_or_resume,

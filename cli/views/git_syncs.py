@@ -60,6 +60,7 @@ class SyncsView:
                 "interval_s": sync.spec.interval_s,
                 "remove_orphans": sync.spec.remove_orphans,
                 "user": sync.user,
+                "webhook_url": sync.webhook_url,
                 "state": enum_name(sync.state),
                 "commit": sync.commit,
                 "head_commit": sync.head_commit,

@@ -83,13 +83,22 @@ class HttpResponse:
 
 @asynccontextmanager
 async def connect(
-    address: tuple[str, int] | str, tls: ssl.SSLContext | None = None
+    address: tuple[str, int] | str,
+    tls: ssl.SSLContext | None = None,
+    *,
+    server_name: str | None = None,
 ) -> AsyncGenerator[Transport]:
-    """Connect to a host and port, or to the path of a Unix socket, for one request."""
+    """Connect to a host and port, or to the path of a Unix socket, for one request.
+
+    Args:
+        server_name: The name that the certificate must have, if `address` is its IP address.
+    """
     if isinstance(address, str):
         reader, writer = await asyncio.open_unix_connection(address, ssl=tls)
     else:
-        reader, writer = await asyncio.open_connection(*address, ssl=tls)
+        reader, writer = await asyncio.open_connection(
+            *address, ssl=tls, server_hostname=server_name
+        )
     try:
         yield Transport.from_streams(reader, writer)
     finally:

@@ -146,10 +146,12 @@ from .images import ImageLayers as ImageLayers
 from .images import LoadImageResponse as LoadImageResponse
 from .ingress import CertificateStatus as CertificateStatus
 from .ingress import GetIngressResponse as GetIngressResponse
+from .ingress import IngressSettings as IngressSettings
 from .ingress import RenewIngressCertificatesResponse as RenewIngressCertificatesResponse
 from .ingress import RouteStatus as RouteStatus
 from .ingress import RouteTraffic as RouteTraffic
 from .ingress import UpdateEntryResponse as UpdateEntryResponse
+from .ingress import UpdateIngressResponse as UpdateIngressResponse
 from .jobs import Job as Job
 from .jobs import ListJobsResponse as ListJobsResponse
 from .jobs import Run as Run
@@ -294,6 +296,7 @@ from .syncs import SyncBuild as SyncBuild
 from .syncs import SyncCredentials as SyncCredentials
 from .syncs import SyncSpec as SyncSpec
 from .syncs import SyncState as SyncState
+from .syncs import UpdateSyncResponse as UpdateSyncResponse
 from .tags import ListRegistryLoginsResponse as ListRegistryLoginsResponse
 from .tags import ListTagPinsResponse as ListTagPinsResponse
 from .tags import PullImagesResponse as PullImagesResponse

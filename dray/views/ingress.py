@@ -3,9 +3,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from dray.model import IngressRoute, ServiceKey
+from dray.views.deployments import ServiceChange
 from dray.views.entry import EntryNodeStatus, EntrySettings, FloatingStatus
 from dray.views.header import NO_HEADER, ResponseHeader
 
@@ -119,6 +120,55 @@ class UpdateEntryResponse:
 
     header: ResponseHeader = NO_HEADER
     settings: EntrySettings | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class IngressSettings:
+    """The settings of the cluster's proxies.
+
+    Attributes:
+        image: The image of Caddy, 2.6 or later; empty: the tested version.
+        needs_node_label: Proxies run only on the nodes with the label `ingress=true`.
+        email: Contact address of a new ACME account; empty: none.
+        acme_url: Directory URL of the ACME CA; empty: Let's Encrypt.
+        acme_authority: CA bundle (PEM) that verifies the ACME server; empty: the host's trust
+            store.
+        acme_eab_key_id: Key id of the external account binding (EAB); empty: none.
+        acme_eab_key: The HMAC key of that binding, base64url. It is never returned.
+        has_access_log: The proxies log each request.
+        trusted_proxies: Networks (CIDR) whose X-Forwarded-For and X-Forwarded-Proto are believed.
+        proxy_protocol_from: Networks (CIDR) whose PROXY protocol headers are believed.
+        kept_headers: Request headers with an underscore or a dot that are not dropped.
+    """
+
+    image: str = ""
+    needs_node_label: bool = False
+    email: str = ""
+    acme_url: str = ""
+    acme_authority: str = ""
+    acme_eab_key_id: str = ""
+    acme_eab_key: str = field(default="", repr=False)
+    has_access_log: bool = False
+    trusted_proxies: tuple[str, ...] = ()
+    proxy_protocol_from: tuple[str, ...] = ()
+    kept_headers: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class UpdateIngressResponse:
+    """Confirms that the proxies' project is stored.
+
+    Attributes:
+        header: The response header.
+        revision: The revision of the project `dray-ingress` afterwards.
+        services: What has changed in the proxies' service.
+        settings: All settings afterwards.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    revision: int = 0
+    services: tuple[ServiceChange, ...] = ()
+    settings: IngressSettings = IngressSettings()
 
 
 @dataclass(frozen=True, slots=True)

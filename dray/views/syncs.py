@@ -145,6 +145,8 @@ class Sync:
         preview_of: The project whose sync created this preview; empty: the sync is not a preview.
         urls: The addresses of a preview's routes, such as "https://login.preview.example.com".
         build: The latest build. None: the sync has built nothing.
+        webhook_url: Where the ingress receives the sync's webhook; empty: it has no secret, or no
+            host name.
     """
 
     project: str
@@ -161,11 +163,25 @@ class Sync:
     preview_of: str = ""
     urls: tuple[str, ...] = ()
     build: SyncBuild | None = None
+    webhook_url: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class SetSyncResponse:
     """Confirms that a sync is stored.
+
+    Attributes:
+        header: The response header.
+        revision: Store revision of the write.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    revision: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class UpdateSyncResponse:
+    """Confirms that a sync is changed.
 
     Attributes:
         header: The response header.

@@ -75,6 +75,7 @@ from dray.scheduler.state.transfers import Transfers
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Conflict, Store, Txn
+from dray.utils.http_client import Transport
 
 HELLO_TIMEOUT_S: Final = 5.0
 WRITE_TIMEOUT_S: Final = 30.0  # a node that does not read for this long is disconnected
@@ -157,6 +158,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         )  # subnets, by position, of nodes that are being registered
         self._authenticator: Authenticator | None = None
         self.read_metrics: MetricsReader | None = None  # set before the server starts
+        self.serve_webhook: Callable[[Transport], Awaitable[None]] | None = None  # likewise
         self.relays = NodeRelayBroker(self._current_streams, random_bits=random_bits, clock=clock)
         self.transfers = Transfers(
             self.relays,
@@ -777,6 +779,30 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             await context.write(
                 node_pb2.ReadMetricsResponse(content_type=document.content_type, compressed=piece)
             )
+
+    async def ForwardWebhook(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]
+        """Serve a connection that a node's proxy has received."""
+        del request_iterator
+
+        async def send(data: bytes) -> None:
+            await context.write(node_pb2.ForwardWebhookResponse(data=data))
+
+        async def receive() -> bytes:
+            return b"" if (request := await context.read()) is grpc.aio.EOF else request.data
+
+        try:
+            async with asyncio.timeout(HELLO_TIMEOUT_S):
+                if (first := await context.read()) is grpc.aio.EOF:
+                    return
+            self._check_member(context, NodeId(id_text(first.node_id)))
+        except TimeoutError:
+            await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "no node has named itself")
+        except DrayError as error:
+            await context.abort(grpc.StatusCode(_grpc_status(error)), error.message)
+        else:
+            assert self.serve_webhook is not None
+            await send(b"")
+            await self.serve_webhook(Transport(send, receive))
 
     async def Relay(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]
         """Carry one call of a user to the node; see node.proto."""

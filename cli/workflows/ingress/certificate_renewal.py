@@ -12,7 +12,7 @@ from dray.cli.views.certificates import describe_certificate
 from dray.client import Client
 from dray.clock import SystemClock
 from dray.cluster.certificates import RENEWAL_HOSTS_MAX, is_acme_issuer
-from dray.cluster.ingress import Acme, is_staging
+from dray.cluster.ingress import is_staging
 from dray.errors import DeadlineExceeded, FailedPrecondition, NotFound
 from dray.views import CertificateStatus, GetIngressResponse
 from dray.views.text import pluralize
@@ -57,19 +57,19 @@ async def renew_certificates(
         ) from None
 
 
-async def warn_of_kept_certificates(client: Client, context: Context, acme: Acme) -> None:
+async def warn_of_kept_certificates(client: Client, context: Context, acme_url: str) -> None:
     """Tell the user which certificates a changed `--acme-url` does not replace."""
     now_unix_s = SystemClock().unix_s()
     kept = [
         status
         for status in (await client.get_ingress()).certificates
         if is_acme_issuer(status.issuer)
-        and status.issuer != status.next_issuer == f"acme {acme.url}"
+        and status.issuer != status.next_issuer == f"acme {acme_url}"
         and status.next_attempt_unix_s > now_unix_s + 60
         and not status.problem
     ]
     if kept:
-        until = "expiry, as this is a staging server" if is_staging(acme.url) else "renewal"
+        until = "expiry, as this is a staging server" if is_staging(acme_url) else "renewal"
         context.warn(
             f"keeping {pluralize(len(kept), 'certificate')} of another CA until {until}; "
             "to order from this one now: `dray ingress renew HOST`, or `--all`"

@@ -8,26 +8,21 @@ import contextlib
 import ipaddress
 import re
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.cluster.ingress import (
-    ACME_URL,
     FALLBACK_IMAGE,
     IMAGE,
     PROXY,
     PROXY_ONLY_HEADERS,
-    Acme,
-    ProxyOptions,
-    proxy_options_of,
 )
-from dray.errors import DrayError, FailedPrecondition, NotFound, UsageError
+from dray.errors import DrayError, FailedPrecondition, UsageError
 from dray.model import NodeCondition
 from dray.names import TaskId
 from dray.utils.utf8 import NotUtf8, decode_text
-from dray.views import ExecStart, ImageLookup, ImageQuery, SlotState, TaskTarget
+from dray.views import ExecStart, ImageLookup, ImageQuery, IngressSettings, SlotState, TaskTarget
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -42,6 +37,7 @@ _FLAGS_BY_FIELD: Final = {
     "proxy_protocol_from": "--proxy-protocol",
     "kept_headers": "--keep-headers",
 }
+_NONE: Final = "none"
 _VERSION_BYTES_MAX: Final = 256
 _HEADER_NAME_PATTERN: Final = re.compile(r"[a-z0-9._-]{1,64}")
 _PROXY_PROTOCOL_VERSION: Final = (2, 8, 0)
@@ -52,16 +48,19 @@ _EAB_KEY_ID_CHARS_MAX: Final = 256
 _BASE64_PATTERN: Final = re.compile(r"[A-Za-z0-9_+/-]{2,}")
 
 
-@dataclass(frozen=True, slots=True)
-class ProxySetup:
-    """The proxies' image and options."""
-
-    image: str
-    options: ProxyOptions
+def parse_ingress_flags(args: argparse.Namespace) -> dict[str, object]:
+    """Return the fields of `IngressSettings` that the command line sets, or raise UsageError."""
+    others = {
+        "image": "" if args.image == _NONE else args.image,
+        "needs_node_label": args.nodes and args.nodes != ["all"],
+        "has_access_log": args.access_log,
+    }
+    given = {name: value for name, value in others.items() if value is not None}
+    return {**given, **parse_proxy_flags(args), **parse_acme_flags(args)}
 
 
 def parse_proxy_flags(args: argparse.Namespace) -> dict[str, tuple[str, ...]]:
-    """Return the fields of `ProxyOptions` that the command line sets, normalized and sorted.
+    """Return the lists of `IngressSettings` that the command line sets, normalized and sorted.
 
     Raises:
         UsageError: An address or header name is invalid, or there are too many.
@@ -70,7 +69,7 @@ def parse_proxy_flags(args: argparse.Namespace) -> dict[str, tuple[str, ...]]:
     for field, flag in _FLAGS_BY_FIELD.items():
         if (values := getattr(args, field)) is None:
             continue
-        if values == ["none"]:
+        if values == [_NONE]:
             items: Iterable[str] = ()
         elif field == "kept_headers":
             items = map(_parse_header_name, _split_values(flag, values, KEPT_HEADERS_MAX))
@@ -80,25 +79,6 @@ def parse_proxy_flags(args: argparse.Namespace) -> dict[str, tuple[str, ...]]:
             )
         changes[field] = tuple(sorted(set(items)))
     return changes
-
-
-def choose_setup(
-    deployed: ProxySetup | None,
-    image: str | None,
-    changes: Mapping[str, tuple[str, ...]],
-    note: Callable[[str], None],
-) -> ProxySetup:
-    """Return the new setup, which keeps what the command line does not name, and notes that.
-
-    Another image would restart the proxies, and a lost option would cut off the load balancer.
-    """
-    deployed = deployed or ProxySetup(IMAGE, ProxyOptions())
-    if not image and deployed.image not in (IMAGE, FALLBACK_IMAGE):
-        note(f"the proxies keep {deployed.image}; `--image {IMAGE}` runs the tested version")
-    for field, flag in _FLAGS_BY_FIELD.items():
-        if field not in changes and getattr(deployed.options, field):
-            note(f"the proxies keep their {flag}; `{flag} none` turns it off")
-    return ProxySetup(image or deployed.image, replace(deployed.options, **changes))
 
 
 async def choose_default_image(client: Client, note: Callable[[str], None]) -> str:
@@ -171,27 +151,16 @@ def _parse_header_name(text: str) -> str:
     return name
 
 
-async def find_deployed_setup(client: Client) -> ProxySetup | None:
-    """Return the proxies' current setup; None if ingress is not enabled."""
-    try:
-        project = (await client.get_project(PROXY.project)).spec
-    except NotFound:
-        return None
-    if project is None or not project.services:
-        return None
-    return ProxySetup(project.services[0].task.container.image.reference, proxy_options_of(project))
-
-
-async def check_caddy_version(client: Client, setup: ProxySetup) -> None:
+async def check_caddy_version(client: Client, settings: IngressSettings) -> None:
     """Check the running proxies with this image, which would reject all routes if too old.
 
     Raises:
         FailedPrecondition: One is too old for the options.
     """
-    image, options = setup.image, setup.options
-    if options.kept_headers:
+    image = settings.image
+    if settings.kept_headers:
         flag, required = "--keep-headers", _KEPT_HEADERS_VERSION
-    elif options.proxy_protocol_from:
+    elif settings.proxy_protocol_from:
         flag, required = "--proxy-protocol", _PROXY_PROTOCOL_VERSION
     else:
         return
@@ -224,22 +193,30 @@ async def _read_caddy_version(client: Client, task_id: TaskId | None) -> tuple[i
     return tuple(map(int, match.groups())) if match else None
 
 
-def parse_acme_settings(args: argparse.Namespace) -> Acme:
-    """Return the ACME settings from the command line.
+def parse_acme_flags(args: argparse.Namespace) -> dict[str, str]:
+    """Return the ACME fields of `IngressSettings` that the command line sets.
 
     Raises:
         UsageError: The URL, the CA file or the external account binding is invalid.
     """
-    url = args.acme_url or ACME_URL
-    if not url.startswith("https://"):
+    changes = {
+        name: "" if text == _NONE else text
+        for name in ("email", "acme_url", "acme_authority", "acme_eab_key_id")
+        if (text := getattr(args, name)) is not None
+    }
+    if (url := changes.get("acme_url")) and not url.startswith("https://"):
         raise UsageError(f"{url!r} is not the address of an ACME server", hint="write https://…")
-    key_id, key_file = args.acme_eab_key_id, args.acme_eab_key_file
-    if bool(key_id) != (key_file is not None):
+    key_id, key_file = changes.get("acme_eab_key_id", ""), args.acme_eab_key_file
+    if bool(key_id) != (key_file not in (None, _NONE)):
         raise UsageError("--acme-eab-key-id and --acme-eab-key-file go together")
     if len(key_id) > _EAB_KEY_ID_CHARS_MAX or not (key_id.isascii() and key_id.isprintable()):
         raise UsageError(f"--acme-eab-key-id takes up to {_EAB_KEY_ID_CHARS_MAX} ASCII characters")
-    ca_pem = "" if args.acme_authority is None else _read_ca_bundle(args.acme_authority)
-    return Acme(url, ca_pem, args.email, key_id, _read_eab_key(key_file) if key_id else "")
+    if "acme_eab_key_id" in changes or key_file is not None:
+        changes["acme_eab_key_id"] = key_id
+        changes["acme_eab_key"] = _read_eab_key(key_file) if key_id else ""
+    if path := changes.get("acme_authority"):
+        changes["acme_authority"] = _read_ca_bundle(Path(path))
+    return changes
 
 
 def _read_ca_bundle(path: Path) -> str:

@@ -4418,6 +4418,7 @@ class Sync(_message.Message):
     PREVIEW_OF_FIELD_NUMBER: _builtins.int
     URLS_FIELD_NUMBER: _builtins.int
     BUILD_FIELD_NUMBER: _builtins.int
+    WEBHOOK_URL_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     state: Global___SyncState.ValueType
@@ -4434,6 +4435,8 @@ class Sync(_message.Message):
     """Store revision of the sync."""
     preview_of: _builtins.str
     """The project whose sync created this preview; empty: the sync is not a preview."""
+    webhook_url: _builtins.str
+    """Where the ingress receives the sync's webhook; empty: it has no secret, or no host name."""
     @_builtins.property
     def spec(self) -> Global___SyncSpec:
         """The git branch that the sync follows, and its settings."""
@@ -4475,10 +4478,11 @@ class Sync(_message.Message):
         preview_of: _builtins.str = ...,
         urls: _abc.Iterable[_builtins.str] | None = ...,
         build: Global___SyncBuild | None = ...,
+        webhook_url: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "commit", b"commit", "deployed_unix_s", b"deployed_unix_s", "drift", b"drift", "head_commit", b"head_commit", "preview_of", b"preview_of", "problems", b"problems", "project", b"project", "revision", b"revision", "spec", b"spec", "state", b"state", "urls", b"urls", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "commit", b"commit", "deployed_unix_s", b"deployed_unix_s", "drift", b"drift", "head_commit", b"head_commit", "preview_of", b"preview_of", "problems", b"problems", "project", b"project", "revision", b"revision", "spec", b"spec", "state", b"state", "urls", b"urls", "user", b"user", "warnings", b"warnings", "webhook_url", b"webhook_url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4565,6 +4569,92 @@ class SetSyncResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SetSyncResponse: _TypeAlias = SetSyncResponse  # noqa: Y015
+
+@_typing.final
+class UpdateSyncRequest(_message.Message):
+    """Changes single options of a sync. Only an admin may change a sync that has the rights or the
+    credentials of another user. A URL on another server drops the login, CA and host keys.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SPEC_FIELD_NUMBER: _builtins.int
+    CREDENTIALS_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The sync's project."""
+    user: _builtins.str
+    """The user whose rights it gets; empty: it keeps its user. Only an admin may name another."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """The write options. `if_revision` is the sync's."""
+
+    @_builtins.property
+    def spec(self) -> Global___SyncSpec:
+        """The new values of settings."""
+
+    @_builtins.property
+    def credentials(self) -> Global___SyncCredentials:
+        """The new values of secrets."""
+
+    @_builtins.property
+    def changed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the fields of `spec` and `credentials` that count; one without a value is reset."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        spec: Global___SyncSpec | None = ...,
+        credentials: Global___SyncCredentials | None = ...,
+        changed: _abc.Iterable[_builtins.str] | None = ...,
+        user: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "header", b"header", "spec", b"spec", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "credentials", b"credentials", "header", b"header", "project", b"project", "spec", b"spec", "user", b"user", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateSyncRequest: _TypeAlias = UpdateSyncRequest  # noqa: Y015
+
+@_typing.final
+class UpdateSyncResponse(_message.Message):
+    """Confirms that a sync is changed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """Store revision of the write."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateSyncResponse: _TypeAlias = UpdateSyncResponse  # noqa: Y015
 
 @_typing.final
 class ListSyncsRequest(_message.Message):
@@ -13499,6 +13589,162 @@ class CertificateStatus(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CertificateStatus: _TypeAlias = CertificateStatus  # noqa: Y015
+
+@_typing.final
+class IngressSettings(_message.Message):
+    """The settings of the cluster's proxies."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IMAGE_FIELD_NUMBER: _builtins.int
+    NEEDS_NODE_LABEL_FIELD_NUMBER: _builtins.int
+    EMAIL_FIELD_NUMBER: _builtins.int
+    ACME_URL_FIELD_NUMBER: _builtins.int
+    ACME_AUTHORITY_FIELD_NUMBER: _builtins.int
+    ACME_EAB_KEY_ID_FIELD_NUMBER: _builtins.int
+    ACME_EAB_KEY_FIELD_NUMBER: _builtins.int
+    HAS_ACCESS_LOG_FIELD_NUMBER: _builtins.int
+    TRUSTED_PROXIES_FIELD_NUMBER: _builtins.int
+    PROXY_PROTOCOL_FROM_FIELD_NUMBER: _builtins.int
+    KEPT_HEADERS_FIELD_NUMBER: _builtins.int
+    image: _builtins.str
+    """The image of Caddy, 2.6 or later; empty: the tested version."""
+    needs_node_label: _builtins.bool
+    """Proxies run only on the nodes with the label `ingress=true`."""
+    email: _builtins.str
+    """Contact address of a new ACME account; empty: none."""
+    acme_url: _builtins.str
+    """Directory URL of the ACME CA; empty: Let's Encrypt."""
+    acme_authority: _builtins.str
+    """CA bundle (PEM) that verifies the ACME server; empty: the host's trust store."""
+    acme_eab_key_id: _builtins.str
+    """Key id of the external account binding (EAB); empty: none."""
+    acme_eab_key: _builtins.str
+    """The HMAC key of that binding, base64url. It is never returned.
+    python: no_repr
+    """
+    has_access_log: _builtins.bool
+    """The proxies log each request."""
+    @_builtins.property
+    def trusted_proxies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Networks (CIDR) whose X-Forwarded-For and X-Forwarded-Proto are believed."""
+
+    @_builtins.property
+    def proxy_protocol_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Networks (CIDR) whose PROXY protocol headers are believed."""
+
+    @_builtins.property
+    def kept_headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Request headers with an underscore or a dot that are not dropped."""
+
+    def __init__(
+        self,
+        *,
+        image: _builtins.str = ...,
+        needs_node_label: _builtins.bool = ...,
+        email: _builtins.str = ...,
+        acme_url: _builtins.str = ...,
+        acme_authority: _builtins.str = ...,
+        acme_eab_key_id: _builtins.str = ...,
+        acme_eab_key: _builtins.str = ...,
+        has_access_log: _builtins.bool = ...,
+        trusted_proxies: _abc.Iterable[_builtins.str] | None = ...,
+        proxy_protocol_from: _abc.Iterable[_builtins.str] | None = ...,
+        kept_headers: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acme_authority", b"acme_authority", "acme_eab_key", b"acme_eab_key", "acme_eab_key_id", b"acme_eab_key_id", "acme_url", b"acme_url", "email", b"email", "has_access_log", b"has_access_log", "image", b"image", "kept_headers", b"kept_headers", "needs_node_label", b"needs_node_label", "proxy_protocol_from", b"proxy_protocol_from", "trusted_proxies", b"trusted_proxies"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___IngressSettings: _TypeAlias = IngressSettings  # noqa: Y015
+
+@_typing.final
+class UpdateIngressRequest(_message.Message):
+    """Starts the proxies, or changes single settings. It needs the right to deploy `dray-ingress`.
+    An `acme_url` on another server drops `acme_authority` and the account binding.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """The write options. `if_revision` is that of the project `dray-ingress`."""
+
+    @_builtins.property
+    def settings(self) -> Global___IngressSettings:
+        """The new values."""
+
+    @_builtins.property
+    def changed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the fields of `settings` that count; one without a value is reset."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        settings: Global___IngressSettings | None = ...,
+        changed: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "settings", b"settings", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "header", b"header", "settings", b"settings", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateIngressRequest: _TypeAlias = UpdateIngressRequest  # noqa: Y015
+
+@_typing.final
+class UpdateIngressResponse(_message.Message):
+    """Confirms that the proxies' project is stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """The revision of the project `dray-ingress` afterwards."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
+        """What has changed in the proxies' service."""
+
+    @_builtins.property
+    def settings(self) -> Global___IngressSettings:
+        """All settings afterwards.
+        python: default=empty
+        """
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        revision: _builtins.int = ...,
+        services: _abc.Iterable[Global___ServiceChange] | None = ...,
+        settings: Global___IngressSettings | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "revision", b"revision", "services", b"services", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateIngressResponse: _TypeAlias = UpdateIngressResponse  # noqa: Y015
 
 @_typing.final
 class RenewIngressCertificatesRequest(_message.Message):

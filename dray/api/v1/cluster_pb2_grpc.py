@@ -250,6 +250,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncResponse.FromString,
                 _registered_method=True)
+        self.UpdateSync = channel.unary_unary(
+                '/dray.api.v1.ClusterService/UpdateSync',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateSyncRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateSyncResponse.FromString,
+                _registered_method=True)
         self.ListSyncs = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ListSyncs',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsRequest.SerializeToString,
@@ -785,6 +790,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressResponse.FromString,
                 _registered_method=True)
+        self.UpdateIngress = channel.unary_unary(
+                '/dray.api.v1.ClusterService/UpdateIngress',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateIngressRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateIngressResponse.FromString,
+                _registered_method=True)
         self.AddDnsNames = channel.unary_unary(
                 '/dray.api.v1.ClusterService/AddDnsNames',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.AddDnsNamesRequest.SerializeToString,
@@ -1117,6 +1127,13 @@ class ClusterServiceServicer:
 
     def SetSync(self, request, context):
         """Keeps a project at what a git branch says.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateSync(self, request, context):
+        """Changes the named options of a sync, and keeps the others.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1877,6 +1894,13 @@ class ClusterServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def UpdateIngress(self, request, context):
+        """Starts the proxies, or changes the named settings and keeps the others.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def AddDnsNames(self, request, context):
         """Hands public DNS names over, so that they follow the entry nodes.
         """
@@ -2129,6 +2153,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.SetSync,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncResponse.SerializeToString,
+            ),
+            'UpdateSync': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateSync,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateSyncRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateSyncResponse.SerializeToString,
             ),
             'ListSyncs': grpc.unary_unary_rpc_method_handler(
                     servicer.ListSyncs,
@@ -2664,6 +2693,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.GetIngress,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressResponse.SerializeToString,
+            ),
+            'UpdateIngress': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateIngress,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateIngressRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateIngressResponse.SerializeToString,
             ),
             'AddDnsNames': grpc.unary_unary_rpc_method_handler(
                     servicer.AddDnsNames,
@@ -3853,6 +3887,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/SetSync',
             dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateSync(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/UpdateSync',
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateSyncRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateSyncResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -6742,6 +6803,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/GetIngress',
             dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.GetIngressResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateIngress(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/UpdateIngress',
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateIngressRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateIngressResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -145,6 +145,8 @@ class ClusterServiceStub:
     """Lists jobs with their next and last runs."""
     SetSync: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetSyncRequest, _cluster_pb2.SetSyncResponse]
     """Keeps a project at what a git branch says."""
+    UpdateSync: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateSyncRequest, _cluster_pb2.UpdateSyncResponse]
+    """Changes the named options of a sync, and keeps the others."""
     ListSyncs: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListSyncsRequest, _cluster_pb2.ListSyncsResponse]
     """Lists the syncs, with their states and drift."""
     GetBuildLog: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetBuildLogRequest, _cluster_pb2.GetBuildLogResponse]
@@ -371,6 +373,8 @@ class ClusterServiceStub:
     """Forgets all keys of the secrets but the one that seals."""
     GetIngress: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetIngressRequest, _cluster_pb2.GetIngressResponse]
     """Says which host names lead to which services, and how their certificates are."""
+    UpdateIngress: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateIngressRequest, _cluster_pb2.UpdateIngressResponse]
+    """Starts the proxies, or changes the named settings and keeps the others."""
     AddDnsNames: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.AddDnsNamesRequest, _cluster_pb2.AddDnsNamesResponse]
     """Hands public DNS names over, so that they follow the entry nodes."""
     RemoveDnsNames: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveDnsNamesRequest, _cluster_pb2.RemoveDnsNamesResponse]
@@ -483,6 +487,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists jobs with their next and last runs."""
     SetSync: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetSyncRequest, _cluster_pb2.SetSyncResponse]  # type: ignore[assignment]
     """Keeps a project at what a git branch says."""
+    UpdateSync: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateSyncRequest, _cluster_pb2.UpdateSyncResponse]  # type: ignore[assignment]
+    """Changes the named options of a sync, and keeps the others."""
     ListSyncs: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListSyncsRequest, _cluster_pb2.ListSyncsResponse]  # type: ignore[assignment]
     """Lists the syncs, with their states and drift."""
     GetBuildLog: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetBuildLogRequest, _cluster_pb2.GetBuildLogResponse]  # type: ignore[assignment]
@@ -709,6 +715,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Forgets all keys of the secrets but the one that seals."""
     GetIngress: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetIngressRequest, _cluster_pb2.GetIngressResponse]  # type: ignore[assignment]
     """Says which host names lead to which services, and how their certificates are."""
+    UpdateIngress: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateIngressRequest, _cluster_pb2.UpdateIngressResponse]  # type: ignore[assignment]
+    """Starts the proxies, or changes the named settings and keeps the others."""
     AddDnsNames: _aio.UnaryUnaryMultiCallable[_cluster_pb2.AddDnsNamesRequest, _cluster_pb2.AddDnsNamesResponse]  # type: ignore[assignment]
     """Hands public DNS names over, so that they follow the entry nodes."""
     RemoveDnsNames: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveDnsNamesRequest, _cluster_pb2.RemoveDnsNamesResponse]  # type: ignore[assignment]
@@ -1076,6 +1084,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.SetSyncResponse, _abc.Awaitable[_cluster_pb2.SetSyncResponse]]:
         """Keeps a project at what a git branch says."""
+
+    @_abc_1.abstractmethod
+    def UpdateSync(
+        self,
+        request: _cluster_pb2.UpdateSyncRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.UpdateSyncResponse, _abc.Awaitable[_cluster_pb2.UpdateSyncResponse]]:
+        """Changes the named options of a sync, and keeps the others."""
 
     @_abc_1.abstractmethod
     def ListSyncs(
@@ -1944,6 +1960,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetIngressResponse, _abc.Awaitable[_cluster_pb2.GetIngressResponse]]:
         """Says which host names lead to which services, and how their certificates are."""
+
+    @_abc_1.abstractmethod
+    def UpdateIngress(
+        self,
+        request: _cluster_pb2.UpdateIngressRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.UpdateIngressResponse, _abc.Awaitable[_cluster_pb2.UpdateIngressResponse]]:
+        """Starts the proxies, or changes the named settings and keeps the others."""
 
     @_abc_1.abstractmethod
     def AddDnsNames(

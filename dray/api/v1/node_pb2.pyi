@@ -2792,6 +2792,56 @@ class ReadMetricsResponse(_message.Message):
 Global___ReadMetricsResponse: _TypeAlias = ReadMetricsResponse  # noqa: Y015
 
 @_typing.final
+class ForwardWebhookRequest(_message.Message):
+    """A piece of a webhook's HTTP request."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.bytes
+    """The node that forwards it; only in the first message, which has no data."""
+    data: _builtins.bytes
+    """At most 64 KiB."""
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.bytes = ...,
+        data: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ForwardWebhookRequest: _TypeAlias = ForwardWebhookRequest  # noqa: Y015
+
+@_typing.final
+class ForwardWebhookResponse(_message.Message):
+    """A piece of the HTTP response to a webhook.
+    python: skip
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DATA_FIELD_NUMBER: _builtins.int
+    data: _builtins.bytes
+    """At most 64 KiB."""
+    def __init__(
+        self,
+        *,
+        data: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ForwardWebhookResponse: _TypeAlias = ForwardWebhookResponse  # noqa: Y015
+
+@_typing.final
 class MetricsQuery(_message.Message):
     """python module: dray.cluster.relay_messages
     Defines the operations that the leader asks of a node on a relay (`NodeService.Relay`).

@@ -70,6 +70,11 @@ class NodeServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsResponse.FromString,
                 _registered_method=True)
+        self.ForwardWebhook = channel.stream_stream(
+                '/dray.api.v1.NodeService/ForwardWebhook',
+                request_serializer=dray_dot_api_dot_v1_dot_node__pb2.ForwardWebhookRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.ForwardWebhookResponse.FromString,
+                _registered_method=True)
 
 
 class NodeServiceServicer:
@@ -132,6 +137,14 @@ class NodeServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ForwardWebhook(self, request_iterator, context):
+        """Carries one HTTP connection from the node's proxy to the webhook server of any scheduler. The
+        scheduler accepts the first message with an empty one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_NodeServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -169,6 +182,11 @@ def add_NodeServiceServicer_to_server(servicer, server):
                     servicer.ReadMetrics,
                     request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsResponse.SerializeToString,
+            ),
+            'ForwardWebhook': grpc.stream_stream_rpc_method_handler(
+                    servicer.ForwardWebhook,
+                    request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.ForwardWebhookRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_node__pb2.ForwardWebhookResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -361,6 +379,33 @@ class NodeService:
             '/dray.api.v1.NodeService/ReadMetrics',
             dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ForwardWebhook(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/dray.api.v1.NodeService/ForwardWebhook',
+            dray_dot_api_dot_v1_dot_node__pb2.ForwardWebhookRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_node__pb2.ForwardWebhookResponse.FromString,
             options,
             channel_credentials,
             insecure,

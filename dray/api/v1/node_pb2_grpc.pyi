@@ -78,6 +78,10 @@ class NodeServiceStub:
     """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
     (PERMISSION_DENIED) for any other.
     """
+    ForwardWebhook: _grpc.StreamStreamMultiCallable[_node_pb2.ForwardWebhookRequest, _node_pb2.ForwardWebhookResponse]
+    """Carries one HTTP connection from the node's proxy to the webhook server of any scheduler. The
+    scheduler accepts the first message with an empty one.
+    """
 
 @_typing.type_check_only
 class NodeServiceAsyncStub(NodeServiceStub):
@@ -110,6 +114,10 @@ class NodeServiceAsyncStub(NodeServiceStub):
     ReadMetrics: _aio.UnaryStreamMultiCallable[_node_pb2.ReadMetricsRequest, _node_pb2.ReadMetricsResponse]  # type: ignore[assignment]
     """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
     (PERMISSION_DENIED) for any other.
+    """
+    ForwardWebhook: _aio.StreamStreamMultiCallable[_node_pb2.ForwardWebhookRequest, _node_pb2.ForwardWebhookResponse]  # type: ignore[assignment]
+    """Carries one HTTP connection from the node's proxy to the webhook server of any scheduler. The
+    scheduler accepts the first message with an empty one.
     """
 
 class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -182,6 +190,16 @@ class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_node_pb2.ReadMetricsResponse], _abc.AsyncIterator[_node_pb2.ReadMetricsResponse]]:
         """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
         (PERMISSION_DENIED) for any other.
+        """
+
+    @_abc_1.abstractmethod
+    def ForwardWebhook(
+        self,
+        request_iterator: _MaybeAsyncIterator[_node_pb2.ForwardWebhookRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_node_pb2.ForwardWebhookResponse], _abc.AsyncIterator[_node_pb2.ForwardWebhookResponse]]:
+        """Carries one HTTP connection from the node's proxy to the webhook server of any scheduler. The
+        scheduler accepts the first message with an empty one.
         """
 
 def add_NodeServiceServicer_to_server(servicer: NodeServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -17,6 +17,7 @@ from dray.node.daemon.node import Feature, Node
 from dray.node.features.ingress.core.requests import RequestCounter, split_into_reports
 from dray.node.features.ingress.proxy import ProxyConfigurator
 from dray.node.features.ingress.web_server import WebServerRunner
+from dray.node.features.ingress.webhooks import WebhookForwarder
 from dray.node.session.reports import SendToLeader
 
 REQUEST_REPORT_INTERVAL_S: Final = 2.0
@@ -47,12 +48,20 @@ def declare_ingress(node: Node, requests: AccessLogTailer) -> Feature:
         node.log,
     )
 
+    webhooks = WebhookForwarder(settings.run_dir, node.session)
+
     def set_config(config: IngressConfig) -> None:
+        webhooks.set_config(config)
         web.set_config(config.web)
         proxy.set_config(config)
 
     return Feature(
-        loops={"ingress": proxy.run, "requests": requests.run, "web": web.run},
+        loops={
+            "ingress": proxy.run,
+            "requests": requests.run,
+            "web": web.run,
+            "webhooks": webhooks.run,
+        },
         reports=(requests.send_reports, proxy.send_reports),
         messages={IngressConfig: set_config},
     )

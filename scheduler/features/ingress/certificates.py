@@ -37,6 +37,7 @@ from dray.scheduler.features.ingress.pem import (
 )
 from dray.scheduler.features.ingress.renewal_info import RenewalInfoPoller
 from dray.scheduler.features.ingress.threads import run_in_own_thread
+from dray.scheduler.nodes.service import ContentReader
 from dray.scheduler.state.core.ingress.renewal import renewal_due_unix_s, retry_due_unix_s
 from dray.scheduler.state.core.ingress.routes import (
     LOCAL_ISSUER,
@@ -90,6 +91,17 @@ class IssuerDependencies:
     clock: Clock
     log: Logger
     publish_statuses: Callable[[Sequence[CertificateStatus]], None] = lambda _: None
+
+
+async def read_eab_key(snapshot: Snapshot, read_secret: ContentReader) -> str:
+    """Return the key of the external account binding; empty: none is set."""
+    project = snapshot.projects.get(PROXY.project)
+    if project is None or not acme_of(project.spec).eab_key_id:
+        return ""
+    for content in project.contents:
+        if (content.kind, content.key) == (ContentKind.SECRET, EAB_SECRET):
+            return (await read_secret(PROXY.project, content)).content.decode(errors="replace")
+    return ""
 
 
 class CertificateLoop:
@@ -224,23 +236,12 @@ class CertificateLoop:
             deps = self._deps
             self._acme_issuer = self._acme_issuer or issuer_class(
                 self._keys,
-                self._read_eab_key,
+                lambda: read_eab_key(deps.mirror.snapshot, deps.read_secret),
                 deps.get_proxy_addresses,
                 deps.dns_records,
                 deps.clock,
             )
         return self._acme_issuer
-
-    async def _read_eab_key(self) -> str:
-        """Return the key of the external account binding; empty: none is set."""
-        project = self._deps.mirror.snapshot.projects.get(PROXY.project)
-        if project is None or not acme_of(project.spec).eab_key_id:
-            return ""
-        for content in project.contents:
-            if (content.kind, content.key) == (ContentKind.SECRET, EAB_SECRET):
-                record = await self._deps.read_secret(PROXY.project, content)
-                return record.content.decode(errors="replace")
-        return ""
 
     async def _get_or_create_local_ca(self) -> CertificateAuthority:
         """Return the local CA for non-public names, creating it on first use."""

@@ -8,7 +8,6 @@ from typing import Final
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.ingress import PROXY, logs_requests, proxy_options_of
 from dray.cluster.node_messages import IngressConfig, WebServerConfig
-from dray.cluster.web import WEB_SERVICE
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition
 from dray.names import NodeId
@@ -93,6 +92,7 @@ def _has_same_ingress_inputs(one: Snapshot, other: Snapshot, config: IngressConf
         and one.ingress_keys is other.ingress_keys
         and one.projects is other.projects
         and one.web is other.web
+        and _list_webhooks(one) == _list_webhooks(other)
         and list_open_route_problems(one) == list_open_route_problems(other)
         and all(
             list_routes(one, key) == list_routes(other, key)
@@ -100,6 +100,10 @@ def _has_same_ingress_inputs(one: Snapshot, other: Snapshot, config: IngressConf
             if key in one.services
         )
     )
+
+
+def _list_webhooks(snapshot: Snapshot) -> set[str]:
+    return {project for project, sync in snapshot.syncs.items() if sync.has_webhook}
 
 
 def _build_config(snapshot: Snapshot, sealer: Sealer, log: Logger) -> IngressConfig:
@@ -113,7 +117,7 @@ def _build_config(snapshot: Snapshot, sealer: Sealer, log: Logger) -> IngressCon
     account = keys.pop(IngressKey.ACCOUNT, None)
     routes, certificates = ingress_targets(snapshot), certificates_within_size_limit(keys.values())
     routes_lost = sum(len(service.spec.dray.ingress) for service in snapshot.services.values())
-    routes_lost -= sum(target.service != WEB_SERVICE for target in routes)
+    routes_lost -= sum(target.service in snapshot.services for target in routes)
     if routes_lost or len(certificates) < len(keys):
         lost = {"routes": routes_lost, "certificates": len(keys) - len(certificates)}
         log.warning("proxy config too large; largest entries omitted", **lost)

@@ -11,6 +11,7 @@ from dray.scheduler.features.projects.compose.bundles import BundleHandlers
 from dray.scheduler.features.projects.core.problems import find_newest_runs, list_service_symptoms
 from dray.scheduler.features.projects.core.volume_notes import list_given_up_symptoms
 from dray.scheduler.features.projects.explain import ExplainHandler
+from dray.scheduler.features.projects.ingress_settings import IngressSettingsHandlers
 from dray.scheduler.features.projects.jobs import JobHandlers
 from dray.scheduler.features.projects.large_projects import LargeProjectHandlers
 from dray.scheduler.features.projects.pipeline.handlers import DeployHandlers
@@ -43,6 +44,7 @@ PROJECTS: Final = Feature(
         BundleHandlers,
         JobHandlers,
         SecretHandlers,
+        IngressSettingsHandlers,
         ExplainHandler,
     ),
     checks=_list_checks,

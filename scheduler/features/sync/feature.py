@@ -14,6 +14,8 @@ from dray.scheduler.application.feature import Daemon, Feature, LeadingDaemon, L
 from dray.scheduler.features.sync.core.changes import SYNCS_MAX
 from dray.scheduler.features.sync.core.status import list_sync_symptoms
 from dray.scheduler.features.sync.handlers import SyncHandlers
+from dray.scheduler.features.sync.statuses import StatusReporter
+from dray.scheduler.features.sync.webhooks import WebhookServer
 from dray.scheduler.features.sync.worker import SyncContext, SyncWorker
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Checks
@@ -54,17 +56,19 @@ async def run_syncs(context: SyncContext) -> None:
 
 
 def _list_loops(daemon: Daemon) -> Loops:
-    if (address := daemon.settings.sync_webhook_listen) is None:
-        return {}
-    from dray.scheduler.features.sync.webhooks import WebhookServer
-
-    return {"webhooks": partial(WebhookServer(daemon.app.environment).run, address)}
+    server, address = daemon.app.get(WebhookServer), daemon.settings.sync_webhook_listen
+    # For git servers that cannot reach the ingress, and clusters without one.
+    listener = {"webhook port": partial(server.listen, address)} if address else {}
+    return {"webhooks": server.store_triggers, **listener}
 
 
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
     directory, hosts = daemon.settings.data_dir / "sync-repositories", daemon.settings.sync_hosts
     context = SyncContext(daemon.app.get(SyncHandlers), daemon.term.fence, directory, hosts.split())
-    return {"syncs": partial(run_syncs, context)}
+    return {
+        "syncs": partial(run_syncs, context),
+        "commit statuses": StatusReporter(daemon.app, context).run,
+    }
 
 
 def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:

@@ -6,7 +6,6 @@ filter, submodule or symbolic link of a repository takes effect. All calls block
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import os
 import re
@@ -26,6 +25,7 @@ from dray.deploy.git_commit import LOG_OPTIONS
 from dray.errors import DrayError, FailedPrecondition, NotFound, ResourceExhausted, Unavailable
 from dray.machine.core.capabilities import CAPABILITIES, Use, list_programs
 from dray.machine.os_release import describe_remedy
+from dray.scheduler.features.sync.core.forges import encode_login
 from dray.scheduler.features.sync.core.remote import Remote, Transport, parse_remote
 from dray.scheduler.features.sync.core.rights import check_addresses
 from dray.scheduler.features.sync.core.tree import CommitFiles, select_files, split_blobs
@@ -106,7 +106,7 @@ def open_repository(
     """
     remote = parse_remote(spec.url)
     check_programs(remote)
-    addresses = [] if allowed_hosts is None else _resolve_host(remote, allowed_hosts)
+    addresses = [] if allowed_hosts is None else resolve_host(remote, allowed_hosts)
     try:
         with contextlib.ExitStack() as stack:
             parent.mkdir(mode=0o700, exist_ok=True)
@@ -118,7 +118,7 @@ def open_repository(
             ):
                 _check_resolve_setting(remote, limits)
             environment = _build_environment(remote, os.path.abspath(directory), settings)
-            secrets = (_encode_login(credentials), credentials.password)
+            secrets = (encode_login(credentials), credentials.password)
             yield Repository(spec, environment, secrets, limits, cancelled)
     except OSError as error:
         raise Unavailable(f"the leader cannot run git: {error.strerror}") from error
@@ -238,14 +238,15 @@ class Repository:
         raise Unavailable("the sync was stopped")
 
 
-def _resolve_host(remote: Remote, allowed_hosts: Sequence[str]) -> list[str]:
-    """Return the checked addresses of a server; git must use these, as DNS may change."""
+def resolve_host(remote: Remote, allowed_hosts: Sequence[str] | None) -> list[str]:
+    """Return the checked addresses of a server; a caller must use these: DNS may change."""
     try:
         results = socket.getaddrinfo(remote.host, remote.port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
         raise Unavailable(f"cannot resolve {remote.host}: {error}") from error
     addresses = [str(result[4][0]) for result in results]
-    check_addresses(remote.host, addresses, allowed_hosts)
+    if allowed_hosts is not None:
+        check_addresses(remote.host, addresses, allowed_hosts)
     return addresses
 
 
@@ -286,7 +287,7 @@ def _configure_http(
 ) -> dict[str, str]:
     settings = {}
     if credentials.password:
-        settings["http.extraHeader"] = f"Authorization: Basic {_encode_login(credentials)}"
+        settings["http.extraHeader"] = f"Authorization: Basic {encode_login(credentials)}"
     if credentials.ca_certificates:
         settings["http.sslCAInfo"] = share_in_memory(credentials.ca_certificates.strip(), stack)
     if addresses and not is_ip(remote.host):
@@ -316,8 +317,3 @@ def _configure_ssh(
         options |= {"HostName": addresses[0], "HostKeyAlias": alias}
     flags = (f"-o{name}={value}" for name, value in options.items())
     return {"core.sshCommand": shlex.join(("ssh", "-F", os.devnull, *flags))}
-
-
-def _encode_login(credentials: SyncCredentials) -> str:
-    login = f"{credentials.username or 'git'}:{credentials.password}"
-    return base64.b64encode(login.encode()).decode()

@@ -38,7 +38,14 @@ from dray.scheduler.features.sync.core.remote import check_sync, parse_remote
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
 from dray.scheduler.features.sync.core.status import describe_build, describe_syncs, limit_lines
 from dray.scheduler.features.sync.core.tree import CommitFiles
+from dray.scheduler.features.sync.core.updates import (
+    SyncChange,
+    SyncSettings,
+    has_lost_login,
+    merge_sync,
+)
 from dray.scheduler.features.sync.git import check_programs
+from dray.scheduler.features.sync.storage import read_credentials
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.build_records import BuildLogRecord
 from dray.scheduler.store.core.codec import decode_as
@@ -46,12 +53,14 @@ from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import build_log_key
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.utils.partial_update import check_changed_names
 from dray.views import (
     DeployNotice,
     GetBuildLogResponse,
     ListSyncsResponse,
     SyncCredentials,
     SyncSpec,
+    UpdateSyncResponse,
 )
 
 _CREDENTIALS_BYTES_MAX: Final = 65_536
@@ -77,30 +86,55 @@ class SyncHandlers(Handlers):
     async def set_sync(self, request: cluster_pb2.SetSyncRequest) -> HandlerResult:
         """Add or replace a sync."""
         project = check_project_name(request.project)
-        if request.credentials.ByteSize() > _CREDENTIALS_BYTES_MAX:
-            raise InvalidRequest(f"the credentials exceed {_CREDENTIALS_BYTES_MAX:,} bytes")
-        refuse_unknown_fields(request.spec, name="spec")
-        refuse_unknown_fields(request.credentials, name="credentials")
-        spec = from_proto(request.spec, SyncSpec, name="spec")
-        credentials = from_proto(request.credentials, SyncCredentials, name="credentials")
+        spec, credentials = _parse_settings(request)
         check_sync(spec, credentials)
         await asyncio.to_thread(check_programs, parse_remote(spec.url))
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             if request.replace and not request.user:
                 changes.refuse_implicit_user_change(snapshot, project, call)
-            sync = SyncRecord(
-                project,
-                spec,
-                call.request_id,
-                request.user or call.user,
-                credentials=to_bytes(credentials),
-                salt=self.environment.random_bytes(_SALT_BYTES),
-            )
-            sealed = self.environment.sealer.seal(sync)
-            return changes.set_sync(snapshot, sealed, call, may_replace=request.replace)
+            settings = SyncSettings(spec, credentials, request.user or call.user, call.user)
+            sync = self._build_record(project, settings, call)
+            return changes.set_sync(snapshot, sync, call, may_replace=request.replace)
 
         return await self._writer.commit_or_dry_run(request, draft)
+
+    @Rpc("UpdateSync", Right.DEPLOY, Routing.LEADER, rules=Rule.GRANTS_ACCESS)
+    async def update_sync(self, request: cluster_pb2.UpdateSyncRequest) -> HandlerResult:
+        """Change the named options of a sync."""
+        check_changed_names(request.changed, SyncSpec, SyncCredentials)
+        change = SyncChange(*_parse_settings(request), request.changed, request.user)
+        if "url" in change.changed:
+            await asyncio.to_thread(check_programs, parse_remote(change.spec.url))
+        warnings = set()
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            old = changes.find_sync(snapshot, request.project)
+            stored = read_credentials(self.environment.sealer, old)
+            settings = merge_sync(snapshot, old, stored, change, call.user)
+            check_sync(settings.spec, settings.credentials)
+            if has_lost_login(stored, settings.credentials, change):
+                warnings.add("the new URL is on another server, so the sync's login was removed")
+            sync = self._build_record(old.project, settings, call)
+            drafted = changes.set_sync(snapshot, sync, call, may_replace=True)
+            return replace(drafted, reply=UpdateSyncResponse())
+
+        return (await self._writer.commit_or_dry_run(request, draft)).with_warnings(warnings)
+
+    def _build_record(self, project: str, settings: SyncSettings, call: WriteContext) -> SyncRecord:
+        if len(credentials := to_bytes(settings.credentials)) > _CREDENTIALS_BYTES_MAX:
+            raise InvalidRequest(f"the credentials exceed {_CREDENTIALS_BYTES_MAX:,} bytes")
+        sync = SyncRecord(
+            project,
+            settings.spec,
+            call.request_id,
+            settings.user,
+            credentials=credentials,
+            salt=self.environment.random_bytes(_SALT_BYTES),
+            credentials_user=settings.credentials_user,
+            has_webhook=bool(settings.credentials.webhook_secret),
+        )
+        return self.environment.sealer.seal(sync)
 
     @Rpc("ListSyncs", Right.READ, Routing.PREFER_LEADER)
     async def list_syncs(self, request: cluster_pb2.ListSyncsRequest) -> HandlerResult:
@@ -244,6 +278,15 @@ class SyncHandlers(Handlers):
     def _authorize(self, sync: SyncRecord, project: str) -> None:
         assert project == sync.project
         authorize_sync(self.environment.mirror.snapshot, sync)
+
+
+def _parse_settings(
+    request: cluster_pb2.SetSyncRequest | cluster_pb2.UpdateSyncRequest,
+) -> tuple[SyncSpec, SyncCredentials]:
+    refuse_unknown_fields(request.spec, name="spec")
+    refuse_unknown_fields(request.credentials, name="credentials")
+    spec = from_proto(request.spec, SyncSpec, name="spec")
+    return spec, from_proto(request.credentials, SyncCredentials, name="credentials")
 
 
 def _format_caller(sync: SyncRecord) -> str:

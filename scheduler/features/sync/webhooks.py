@@ -1,5 +1,7 @@
 """Receives push webhooks of GitHub, GitLab and Gitea, on any scheduler.
 
+They come from a node's proxy, or on the port of `sync_webhook_listen`.
+
 A webhook only makes the leader poll now. Its payload is never parsed, so a replayed or forged one
 cannot choose what is deployed.
 """
@@ -12,33 +14,50 @@ from http import HTTPStatus
 from typing import Final
 
 from dray.addresses import HostPort
+from dray.cluster.webhooks import CONNECTIONS_MAX, INGRESS_PATH_PREFIX, REQUEST_TIMEOUT_S
 from dray.errors import DrayError, Unavailable
+from dray.scheduler.application.feature import Application
 from dray.scheduler.features.sync.core.changes import request_run
 from dray.scheduler.features.sync.storage import read_credentials, update_sync
-from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.records import SyncRecord
 from dray.utils.http_client import Transport
 from dray.utils.http_server import Request, Response, serve_request
 
 _PATH_PREFIX: Final = b"/sync/"
 _BODY_BYTES_MAX: Final = 26_214_400  # hashed as it arrives, never kept
-_CONNECTIONS_MAX: Final = 64
-_REQUEST_TIMEOUT_S: Final = 10.0
 _WRITE_INTERVAL_S: Final = 1.0  # a flood of webhooks costs one write per sync in this time
 
 
 class WebhookServer:
     """Serves `POST /sync/PROJECT`."""
 
-    def __init__(self, environment: SchedulerEnvironment) -> None:
+    def __init__(self, app: Application) -> None:
         """Prepare a server; nothing is opened yet."""
-        self._environment = environment
+        self._environment = app.environment
+        self._request_count = 0
         self._connections: set[asyncio.Task[None]] = set()
         self._triggered: dict[str, SyncRecord] = {}
         self._has_triggers = asyncio.Event()
 
-    async def run(self, address: HostPort) -> None:
-        """Serve until cancelled.
+    async def serve(self, transport: Transport) -> None:
+        """Serve one request, unless there are too many."""
+        if self._request_count >= CONNECTIONS_MAX:
+            return
+        self._request_count += 1
+        try:
+            await serve_request(transport, self._respond, timeout_s=REQUEST_TIMEOUT_S)
+        finally:
+            self._request_count -= 1
+
+    async def store_triggers(self) -> None:
+        """Request a run for each accepted webhook, until cancelled."""
+        while True:
+            await self._has_triggers.wait()
+            await self._store_triggered()
+            await self._environment.clock.sleep(_WRITE_INTERVAL_S)
+
+    async def listen(self, address: HostPort) -> None:
+        """Serve a TCP port until cancelled.
 
         Raises:
             Unavailable: The address cannot be used; the scheduler retries, and keeps running.
@@ -50,17 +69,14 @@ class WebhookServer:
                 f"cannot listen on {address} for webhooks: {error.strerror}"
             ) from error
         try:
-            while True:
-                await self._has_triggers.wait()
-                await self._store_triggers()
-                await self._environment.clock.sleep(_WRITE_INTERVAL_S)
+            await asyncio.Event().wait()
         finally:
             server.close()
             for task in self._connections:
                 task.cancel()
             await asyncio.gather(*self._connections, return_exceptions=True)
 
-    async def _store_triggers(self) -> None:
+    async def _store_triggered(self) -> None:
         self._has_triggers.clear()
         triggered, self._triggered = self._triggered, {}
         for project, sync in triggered.items():
@@ -75,11 +91,7 @@ class WebhookServer:
                     self._has_triggers.set()
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if len(self._connections) >= _CONNECTIONS_MAX:
-            writer.close()
-            return
-        transport = Transport.from_streams(reader, writer)
-        serving = serve_request(transport, self._respond, timeout_s=_REQUEST_TIMEOUT_S)
+        serving = self.serve(Transport.from_streams(reader, writer))
         task = asyncio.create_task(serving, name="webhook")
         self._connections.add(task)
         task.add_done_callback(self._connections.discard)
@@ -92,12 +104,13 @@ class WebhookServer:
             return Response(HTTPStatus.SERVICE_UNAVAILABLE)
 
     async def _handle_request(self, request: Request) -> HTTPStatus:
-        if not request.target.startswith(_PATH_PREFIX):
+        path = request.target.removeprefix(INGRESS_PATH_PREFIX.encode())
+        if not path.startswith(_PATH_PREFIX):
             return HTTPStatus.NOT_FOUND
         if request.method != b"POST":
             return HTTPStatus.METHOD_NOT_ALLOWED
         environment = self._environment
-        project = request.target.removeprefix(_PATH_PREFIX).decode(errors="replace")
+        project = path.removeprefix(_PATH_PREFIX).decode(errors="replace")
         sync = environment.mirror.snapshot.syncs.get(project)
         secret = read_credentials(environment.sealer, sync).webhook_secret.encode() if sync else b""
         signature = hmac.new(secret, digestmod="sha256")

@@ -27,6 +27,7 @@ from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
 from dray.scheduler.store.core.build_records import SyncImage
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.scheduler.store.core.preview_records import PreviewBranch, PreviewOrigin
+from dray.scheduler.store.core.status_records import ReportedStatus
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.views import (
     DeployKey,
@@ -790,6 +791,9 @@ class SyncRecord:
         branches: The branches that match `spec.previews`, with or without a preview; at most 500.
         build: The latest build, if there was one.
         images: For each image name, the newest build and the deployed one.
+        credentials_user: The user who last gave it a password, key or login; empty: unknown.
+        has_webhook: It has a webhook secret, so the ingress serves its webhook.
+        reported: The last commit status, if one was sent.
     """
 
     project: str
@@ -812,6 +816,9 @@ class SyncRecord:
     branches: tuple[PreviewBranch, ...] = ()
     build: SyncBuild | None = None
     images: tuple[SyncImage, ...] = ()
+    credentials_user: str = ""
+    has_webhook: bool = False
+    reported: ReportedStatus | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -2314,6 +2314,36 @@ class BuildLogRecord(_message.Message):
 Global___BuildLogRecord: _TypeAlias = BuildLogRecord  # noqa: Y015
 
 @_typing.final
+class ReportedStatus(_message.Message):
+    """The last status that a sync's git server was given."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COMMIT_FIELD_NUMBER: _builtins.int
+    OUTCOME_FIELD_NUMBER: _builtins.int
+    API_FIELD_NUMBER: _builtins.int
+    commit: _builtins.str
+    """The commit."""
+    outcome: _builtins.str
+    """"pending", "success", "failure" or "cancelled"; empty: a pending status may have arrived."""
+    api: _builtins.str
+    """The kind of API that the server has accepted, such as "gitea"; empty: none yet."""
+    def __init__(
+        self,
+        *,
+        commit: _builtins.str = ...,
+        outcome: _builtins.str = ...,
+        api: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["api", b"api", "commit", b"commit", "outcome", b"outcome"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportedStatus: _TypeAlias = ReportedStatus  # noqa: Y015
+
+@_typing.final
 class SyncRecord(_message.Message):
     """A project that follows a git branch."""
 
@@ -2339,6 +2369,9 @@ class SyncRecord(_message.Message):
     BRANCHES_FIELD_NUMBER: _builtins.int
     BUILD_FIELD_NUMBER: _builtins.int
     IMAGES_FIELD_NUMBER: _builtins.int
+    CREDENTIALS_USER_FIELD_NUMBER: _builtins.int
+    HAS_WEBHOOK_FIELD_NUMBER: _builtins.int
+    REPORTED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     request_id: _builtins.bytes
@@ -2365,6 +2398,10 @@ class SyncRecord(_message.Message):
     """The newest commit that was seen on the branch; empty: none."""
     problem: _builtins.str
     """Why the last run failed; empty: it did not."""
+    credentials_user: _builtins.str
+    """The user who last gave it a password, key or registry login; empty: unknown."""
+    has_webhook: _builtins.bool
+    """It has a webhook secret, so the ingress serves its webhook."""
     @_builtins.property
     def spec(self) -> _cluster_pb2.SyncSpec:
         """What it follows."""
@@ -2393,6 +2430,10 @@ class SyncRecord(_message.Message):
     def images(self) -> _containers.RepeatedCompositeFieldContainer[Global___SyncImage]:
         """For each image name, the newest build and the deployed one."""
 
+    @_builtins.property
+    def reported(self) -> Global___ReportedStatus:
+        """The last commit status, if one was sent."""
+
     def __init__(
         self,
         *,
@@ -2416,10 +2457,13 @@ class SyncRecord(_message.Message):
         branches: _abc.Iterable[Global___PreviewBranch] | None = ...,
         build: _cluster_pb2.SyncBuild | None = ...,
         images: _abc.Iterable[Global___SyncImage] | None = ...,
+        credentials_user: _builtins.str = ...,
+        has_webhook: _builtins.bool = ...,
+        reported: Global___ReportedStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "deployment", b"deployment", "preview", b"preview", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["build", b"build", "deployment", b"deployment", "preview", b"preview", "reported", b"reported", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "build", b"build", "credentials", b"credentials", "deployment", b"deployment", "finished_run", b"finished_run", "forced_run", b"forced_run", "head_commit", b"head_commit", "images", b"images", "is_paused", b"is_paused", "preview", b"preview", "problem", b"problem", "project", b"project", "request_id", b"request_id", "requested_run", b"requested_run", "rolled_back_commits", b"rolled_back_commits", "salt", b"salt", "sealed_by", b"sealed_by", "spec", b"spec", "user", b"user", "user_created_unix_s", b"user_created_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["branches", b"branches", "build", b"build", "credentials", b"credentials", "credentials_user", b"credentials_user", "deployment", b"deployment", "finished_run", b"finished_run", "forced_run", b"forced_run", "has_webhook", b"has_webhook", "head_commit", b"head_commit", "images", b"images", "is_paused", b"is_paused", "preview", b"preview", "problem", b"problem", "project", b"project", "reported", b"reported", "request_id", b"request_id", "requested_run", b"requested_run", "rolled_back_commits", b"rolled_back_commits", "salt", b"salt", "sealed_by", b"sealed_by", "spec", b"spec", "user", b"user", "user_created_unix_s", b"user_created_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -75,7 +75,8 @@ TABLE = {
     "PreviewDrainFiles": OPERATORS,
     "TransferVolume CancelVolumeOperation DismissLostWrites "
     "PromoteReplica ForkVolume SnapshotProject RevertProjectData": WRITERS,
-    "SetSync": "admin deployer tenant",
+    "UpdateIngress": WRITERS,
+    "SetSync UpdateSync": "admin deployer tenant",
     "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",
     "StartReboot UpdateReboot "
     "UpdateCluster RemoveOrphans UpdateRebalancing RotateGossipKey RenewIngressCertificates "
@@ -99,7 +100,13 @@ TABLE = {
 }
 ALLOWED = {rpc: callers.split() for rpcs, callers in TABLE.items() for rpc in rpcs.split()}
 for _rpc, _callers in ALLOWED.items():  # a tenant's calls, but none that would outlive the login
-    _outlives = _rpc in ("RenewCertificate", "SetSync", "CreateWebLink", "RemoveWebSessions")
+    _outlives = _rpc in (
+        "RenewCertificate",
+        "SetSync",
+        "UpdateSync",
+        "CreateWebLink",
+        "RemoveWebSessions",
+    )
     _callers += ["node-login"] * (
         ("tenant" in _callers and not _outlives) or _rpc == "RemoveStorage"
     )

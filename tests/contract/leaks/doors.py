@@ -39,7 +39,7 @@ RESPONDING_RPCS = """
     RetireSecretsKeys RevertProject RevertService RotateGossipKey RotateSecretsKey RunService
     RunSync ScaleServices SetAlertTarget SetNetworkEncryption SetSecret SetSync SetTagPins
     SnapshotProject StreamLogs TearDownProject TestAlertTarget UpdateCluster UpdateEntry UpdateNode
-    UpdateProtection UpdateRebalancing UpdateWeb Wait Watch GetBuildLog
+    UpdateProtection UpdateRebalancing UpdateWeb Wait Watch UpdateIngress UpdateSync GetBuildLog
 """
 REFUSING_RPCS = """
     AddDnsNames BackUpCluster BackUpVolume CancelVolumeOperation CopyFromTask CopyToTask CopyVolume
@@ -99,7 +99,7 @@ UNREAD_COMMANDS = """
     sync resume, sync rm, sync run, system prune, token create, token rm, ui, unpause, user add,
     user rm, user set, volume backup, volume cancel, volume cp, volume dismiss, volume failover,
     volume fork, volume move, volume restore, volume rm, volume verify, wait, watch, web disable,
-    web enable, web link, web logout, web map, web oidc, web unmap
+    web enable, web link, web logout, web map, web oidc, web unmap, sync set
 """
 _DASHBOARD_QUERY = "project=shop&service={}&revision={}&replicas=2&seconds=60"
 

@@ -151,8 +151,11 @@ async def test_a_signed_webhook_to_a_follower_starts_a_run(remote):
         return int(response.split()[1])
 
     async with sync_rig(remote) as rig:
-        server = WebhookServer(rig.made.schedulers[1].environment)
-        async with run_in_background(server.run(address)):
+        server = WebhookServer(rig.made.schedulers[1].app)
+        async with (
+            run_in_background(server.listen(address)),
+            run_in_background(server.store_triggers()),
+        ):
             await rig.add(compose(1))
             assert await post(f"X-Gitea-Signature: {unkeyed}") == 403
             await rig.add({}, "", SyncCredentials(webhook_secret=secret))

@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.views.certificates import describe_certificate
-from dray.cli.workflows.ingress.proxy_options import parse_acme_settings
+from dray.cli.workflows.ingress.proxy_options import parse_acme_flags
 from dray.errors import UsageError
-from dray.views import CertificateStatus
+from dray.views import CertificateStatus, IngressSettings
 
 NOW_S, DAY_S = 1e9, 86_400.0
 VALID = CertificateStatus("a.example.com", "acme CA", "acme CA", NOW_S + 30 * DAY_S)
@@ -49,7 +49,7 @@ def test_a_certificates_description_shows_days_left_expiry_or_the_next_retry(cha
 def parse(key_id, key_file):
     """Return the settings of these two flags."""
     flags = {"acme_url": "https://ca.test/dir", "acme_authority": None, "email": ""}
-    return parse_acme_settings(
+    return parse_acme_flags(
         argparse.Namespace(acme_eab_key_id=key_id, acme_eab_key_file=key_file, **flags)
     )
 
@@ -69,9 +69,9 @@ def test_a_bad_eab_key_is_refused_without_showing_it(tmp_path, content):
 def test_an_eab_key_needs_its_id_and_may_be_in_plain_base64(tmp_path):
     """The settings' repr omits it."""
     (tmp_path / "key").write_text("ab+/cd==\r\n")
-    acme = parse("id", str(tmp_path / "key"))
-    assert acme.eab_key == "ab-_cd"
-    assert acme.eab_key not in repr(acme)
+    settings = IngressSettings(**parse("id", str(tmp_path / "key")))
+    assert settings.acme_eab_key == "ab-_cd"
+    assert settings.acme_eab_key not in repr(settings)
     for key_id, key_file in (("id", None), ("", str(tmp_path / "key"))):
         with pytest.raises(UsageError, match="go together"):
             parse(key_id, key_file)

@@ -1,4 +1,4 @@
-"""`dray ingress enable` validates the proxy flags, and keeps what its command line omits."""
+"""`dray ingress enable` validates the proxy flags, and sends only those that are given."""
 
 from __future__ import annotations
 
@@ -8,10 +8,8 @@ import pytest
 
 from dray.cli.commands.ingress import add_arguments
 from dray.cli.workflows.ingress.proxy_options import (
-    ProxySetup,
     choose_default_image,
-    choose_setup,
-    parse_proxy_flags,
+    parse_ingress_flags,
 )
 from dray.cluster.ingress import (
     FALLBACK_IMAGE,
@@ -29,11 +27,11 @@ from tests.support.builders import a_node
 OPTIONS = ProxyOptions(("10.0.0.0/8", "2001:db8::/32"), ("192.0.2.7/32",), ("api_key",))
 
 
-def parse(*words: str) -> dict[str, tuple[str, ...]]:
+def parse(*words: str) -> dict[str, object]:
     """Parse the flags of `dray ingress enable`."""
     parser = argparse.ArgumentParser()
     add_arguments(parser)
-    return parse_proxy_flags(parser.parse_args(["enable", *words]))
+    return parse_ingress_flags(parser.parse_args(["enable", *words]))
 
 
 def test_proxy_option_lists_are_normalized() -> None:
@@ -71,16 +69,16 @@ def test_invalid_proxy_option_values_are_usage_errors_with_the_reason(
         parse(flag, value)
 
 
-def test_deployed_proxy_image_and_options_are_kept_unless_flags_override_them() -> None:
-    """Each kept value gets a note; only a new cluster gets the default image."""
-    notes: list[str] = []
-    assert choose_setup(None, None, parse(), notes.append) == ProxySetup(IMAGE, ProxyOptions())
-    assert not notes
-    deployed = ProxySetup("caddy:2", OPTIONS)
-    assert choose_setup(deployed, None, parse(), notes.append) == deployed
-    assert len(notes) == 4
-    changed = choose_setup(deployed, IMAGE, parse("--proxy-protocol", "none"), notes.append)
-    assert changed == ProxySetup(IMAGE, ProxyOptions(OPTIONS.trusted_proxies, (), ("api_key",)))
+def test_only_the_given_flags_are_changes_and_none_clears() -> None:
+    """The scheduler keeps everything else."""
+    assert parse() == {}
+    assert parse("--no-access-log", "--nodes", "all", "--email", "none") == {
+        "has_access_log": False,
+        "needs_node_label": False,
+        "email": "",
+    }
+    assert parse("--acme-eab-key-id", "none") == {"acme_eab_key_id": "", "acme_eab_key": ""}
+    assert parse("--proxy-protocol", "none") == {"proxy_protocol_from": ()}
 
 
 def test_proxy_options_are_stored_in_the_project_without_changing_the_service() -> None:

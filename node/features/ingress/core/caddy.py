@@ -19,6 +19,7 @@ from dray.cluster.ingress import REQUESTS, SOCKET
 from dray.cluster.node_messages import IngressCertificate, IngressConfig, IngressTarget
 from dray.cluster.route_locks import is_restricted
 from dray.cluster.web import WEB_SERVICE, WEB_SOCKET
+from dray.cluster.webhooks import WEBHOOK_SERVICE, WEBHOOK_SOCKET
 from dray.model import IngressRoute, IngressScheme
 from dray.node.features.ingress.core.requests import (
     SAMPLE_EVERY_NTH,
@@ -88,7 +89,10 @@ def build_caddy_config(
         refresh_ms,
         is_recent,
         request_headers,
-        f"{directory}/{WEB_SOCKET}",
+        {
+            WEB_SERVICE: f"{directory}/{WEB_SOCKET}",
+            WEBHOOK_SERVICE: f"{directory}/{WEBHOOK_SOCKET}",
+        },
         config.kept_headers,
         collect_identity_headers(config.targets),
     )
@@ -414,7 +418,7 @@ def _build_own_handlers(target: IngressTarget, proxy: ProxySettings) -> list[Jso
         sticky_cookie=f"replica-{service.project}-{service.service}" if route.sticky else "",
         is_grpc=route.grpc,
         response_timeout_s=route.timeout_s,
-        socket_path=proxy.web_socket_path if service == WEB_SERVICE else "",
+        socket_path=proxy.socket_paths.get(service, ""),
         unavailable_page=route.unavailable_page,
     )
     return [

@@ -81,7 +81,7 @@ class ProxySettings:
         dns_refresh_ms: How long its responses are cached.
         keeps_streams_on_reload: WebSockets outlive a reload. Caddy 2.6 rejects that.
         request_headers: Headers to set on every request.
-        web_socket_path: The socket of the dashboard's server.
+        socket_paths: The sockets of the node daemon that stand in for containers.
         kept_headers: Request headers with an underscore or a dot that are not dropped.
         identity_headers: The headers that each service gets from forward authentication.
     """
@@ -90,7 +90,7 @@ class ProxySettings:
     dns_refresh_ms: int
     keeps_streams_on_reload: bool
     request_headers: Mapping[str, str]
-    web_socket_path: str = ""
+    socket_paths: Mapping[ServiceKey, str] = field(default_factory=dict)
     kept_headers: tuple[str, ...] = ()
     identity_headers: Mapping[ServiceKey, frozenset[str]] = field(default_factory=dict)
 

@@ -175,7 +175,7 @@ def _list_proxy_symptoms(state: ClusterState, record: ServiceRecord) -> Iterator
     eligible = {n.node_id for n in snapshot.nodes.values() if may_be_eligible(record.spec, n)}
     is_lost = bool(eligible) and eligible <= down
     cause = "every ingress node is down" if is_lost else "no ingress node runs a proxy"
-    action = suggest("dray ingress enable --nodes NODE", "with your other flags; point DNS there")
+    action = suggest("dray ingress enable --nodes NODE", "point DNS there")
     problem = _describe(
         ProblemKind.ROUTE, PROXY, "", cause, "runs nowhere, so all routes are down", action
     )

@@ -65,6 +65,7 @@ def set_sync(
             deployment=old.deployment,
             images=old.images,
             rolled_back_commits=old.rolled_back_commits,
+            reported=old.reported if old.spec.url == sync.spec.url else None,
         )
     return _draft_write(snapshot, project, request_run(sync), call, views.SetSyncResponse())
 

@@ -14,6 +14,8 @@ from dray.scheduler.features.sync.core.drift import find_drift, find_rollbacks
 from dray.scheduler.features.sync.core.release import describe_migration_wait
 from dray.scheduler.features.sync.core.rights import authorize_sync
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.ingress.routes import acme_settings
+from dray.scheduler.state.core.ingress.webhooks import list_webhook_routes
 from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.store.core.keys import KeyKind, parse_key, sync_record_key
 from dray.scheduler.store.core.records import SyncRecord
@@ -36,7 +38,7 @@ _MESSAGE_BY_STATE: Final = {
 def describe_syncs(state: ClusterState, project: str = "") -> tuple[Sync, ...]:
     """Return all syncs, or one project's, including those whose record is unreadable."""
     records = state.snapshot.syncs
-    syncs = [_describe_sync(state, records[name]) for name in records if project in ("", name)]
+    syncs = [describe_sync(state, records[name]) for name in records if project in ("", name)]
     damage = ("its record cannot be read; add it again with `dray sync add --replace`",)
     syncs += (
         Sync(key.parts[0], SyncSpec("", ""), SyncState.ERROR, problems=damage)
@@ -68,7 +70,8 @@ def limit_lines(lines: Sequence[str]) -> tuple[str, ...]:
     return (*kept, f"and {more} more") if more else tuple(kept)
 
 
-def _describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
+def describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
+    """Return a sync with its state."""
     snapshot, deployment = state.snapshot, sync.deployment
     commit = deployment.commit if deployment else ""
     errors = [sync.problem] if sync.problem else []
@@ -84,6 +87,7 @@ def _describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
     failures, waits = _check_services(state, sync)
     held = describe_migration_wait(state, sync, sync.head_commit) if is_behind else ""
     notes = [held] if held and sync.head_commit else []
+    webhooks = list_webhook_routes(snapshot, sync)
     conditions = (  # the first that holds
         (SyncState.PAUSED, sync.is_paused),
         (SyncState.UNKNOWN, state.leader_state is None),
@@ -108,6 +112,7 @@ def _describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
         deployment.warnings if deployment else (),
         snapshot.mod_revisions.get(sync_record_key(sync), 0),
         build=describe_build(sync),
+        webhook_url=webhooks[0].url if webhooks and acme_settings(snapshot) else "",
     )
 
 

@@ -19,6 +19,7 @@ from dray.cluster.ingress import PROXY, Acme, acme_of, is_public
 from dray.cluster.node_messages import IngressCertificate, IngressTarget
 from dray.cluster.route_locks import is_restricted, keep_restrictions, lock_route
 from dray.cluster.web import WEB_SERVICE
+from dray.cluster.webhooks import WEBHOOK_SERVICE
 from dray.model import (
     ContentKind,
     ContentRef,
@@ -32,6 +33,7 @@ from dray.model import (
 )
 from dray.scheduler.access.core.web_sessions import find_enabled_web
 from dray.scheduler.planning.rollout import target_revision
+from dray.scheduler.state.core.ingress.webhooks import list_webhook_routes
 from dray.scheduler.state.core.symptoms import ProblemKey
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.revisions import find_last_equivalent
@@ -155,6 +157,11 @@ def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
         return IngressTarget(key, record.vip, route, wait_s, digest(key), is_stopped, auth_vip)
 
     all_targets = [build_target(key, route) for key, route in _iter_service_routes(snapshot)]
+    all_targets += (
+        IngressTarget(WEBHOOK_SERVICE, "", route)
+        for _, sync in sorted(snapshot.syncs.items())
+        for route in list_webhook_routes(snapshot, sync)
+    )
     fitting = _take_smallest_within_bytes(all_targets, target_size_bytes, ROUTES_BYTES_MAX)
     targets = fitting[:ROUTES_PER_MESSAGE_MAX]
     # Without its closed `/admin`, a service's `/` would serve that path.
