@@ -87,6 +87,11 @@ def format_fault(name: str) -> str:
     return _LABEL_BY_FAULT.get(name, name)
 
 
+def describe_fault(name: str) -> str:
+    """Return a name from `list_faults` in words, for the dashboards, which no script reads."""
+    return format_fault(name).replace("_", " ")
+
+
 def list_faults(node: Node) -> dict[str, str]:
     """Return the messages of a node's faults, by their names."""
     faults = {enum_name(fault.kind): fault.message for fault in node.faults}

@@ -255,7 +255,8 @@ async def _load_risks(sources: PageDataSources, selection: Selection) -> Values:
     risks = view.list_shown()
     tones = [_TONE_BY_SEVERITY.get(risk.severity, Tone.WARNING) for risk in risks]
     listing = list_table(view.table(), risks, selection.search, ("IF LOST", tones))
-    return {"listing": listing, "notes": list(view.list_notes())}
+    tone_by_severity = {risk.severity: tone for risk, tone in zip(risks, tones, strict=True)}
+    return {"listing": listing, "tones": tone_by_severity, "notes": list(view.list_notes())}
 
 
 async def _load_spec(sources: PageDataSources, selection: Selection) -> Values:

@@ -59,6 +59,8 @@ _STATIC_FILES: Final = {
         ("dashboard.css", "text/css"),
         ("dashboard.js", "text/javascript"),
         ("icon.svg", "image/svg+xml"),
+        ("logs.js", "text/javascript"),
+        ("prose.js", "text/javascript"),
         ("shell.js", "text/javascript"),
         ("xterm/addon-fit.mjs", "text/javascript"),
         ("xterm/xterm.css", "text/css"),

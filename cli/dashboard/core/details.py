@@ -27,9 +27,9 @@ from dray.cli.views.problems import problem_to_json
 from dray.cli.views.tables import get_whole
 from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import (
+    describe_fault,
     format_age,
     format_condition,
-    format_fault,
     format_reserved_cpu_and_memory,
     format_timestamp,
     list_faults,
@@ -210,7 +210,7 @@ def describe_node(node: Node, now_s: float) -> _StyledLines:
         head += f", {enum_name(record.availability)}"
     texts = [(head, node_tone(node)), (node.condition_reason, Tone.PLAIN)]
     texts += [
-        (f"{format_fault(name)}: {message}", Tone.WARNING)
+        (f"{describe_fault(name)}: {message}", Tone.WARNING)
         for name, message in list_faults(node).items()
     ]
     cpu, memory = format_reserved_cpu_and_memory(node.reserved, info.capacity if info else None)

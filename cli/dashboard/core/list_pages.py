@@ -17,10 +17,10 @@ from dray.cli.views.problems import describe_failures
 from dray.cli.views.tables import Table
 from dray.cli.views.tasks import format_state_with_health, task_restart_count
 from dray.cli.views.text import (
+    describe_fault,
     format_age,
     format_condition,
     format_cpu_millis,
-    format_fault,
     format_reserved,
     is_connected,
     list_faults,
@@ -212,7 +212,7 @@ def _format_node_state(node: Node) -> str:
     availability = enum_name(node.record.availability)
     aside = () if availability == "active" else (availability,)
     return ", ".join(
-        (format_condition(node.condition), *aside, *map(format_fault, list_faults(node)))
+        (format_condition(node.condition), *aside, *map(describe_fault, list_faults(node)))
     )
 
 

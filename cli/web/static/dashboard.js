@@ -3,6 +3,7 @@
 
 const RETRY_INTERVAL_S = 2;
 const RETRY_INTERVAL_S_MAX = 15;
+const CHOICE_DELAY_S = 0.4;
 const STALL_TIMEOUT_S = 10;
 const PAUSE_CHECK_INTERVAL_S = 0.25;
 const NO_RESPONSE = "The dashboard's server does not respond.";
@@ -120,6 +121,7 @@ async function poll(panel) {
         }
         replaceContent(content, (shown = html));
         if (isFirst) document.querySelector(":target")?.scrollIntoView();
+        if (isFirst) restoreFocus();
         const successor = location.pathname === "/service" && content.querySelector(".successor");
         if (successor) location.replace(successor.href);
       }
@@ -178,6 +180,15 @@ async function applyAction(action, parameters, preview) {
   }
 }
 
+// Adds the warnings that the preview did not have; returns whether there are any.
+function addWarnings(content, html = "") {
+  const shown = new Set([...content.querySelectorAll(".notice")].map((notice) => notice.textContent));
+  const notices = Object.assign(document.createElement("div"), { innerHTML: html }).children;
+  const added = [...notices].filter((notice) => !shown.has(notice.textContent));
+  content.append(...added);
+  return added.length > 0;
+}
+
 async function confirmAction(form) {
   const [content, error] = dialog.children;
   const [action, parameters] = [form.dataset.action, new URLSearchParams(new FormData(form))];
@@ -198,13 +209,16 @@ async function confirmAction(form) {
     confirmButton.disabled = true;
     dialog.querySelector("[autofocus]").focus();
     progress.textContent = "Waiting for the cluster…";
-    const { state, text } = await applyAction(action, parameters, preview);
+    const { state, text, warnings } = await applyAction(action, parameters, preview);
+    const hasNewWarnings = addWarnings(content, warnings);
     progress.textContent = "";
     confirmButton.disabled = false;
     confirmButton.hidden = true;
     if (state === "accepted" || state === "running") {
       accepted.textContent = `${state === "accepted" ? "Accepted" : "Started, and not finished yet"}: ${title}`;
-      dialog.close();
+      if (!hasNewWarnings) return dialog.close();
+      progress.textContent = "Accepted, with a warning.";
+      dialog.showModal(); // it may have been closed meanwhile
     } else {
       if (state === "done") progress.textContent = `Done${text ? `: ${text}` : "."}`;
       else showError(error, `${state === "failed" ? "Failed" : "The outcome is unknown"}: ${text}`);
@@ -235,13 +249,25 @@ document.addEventListener("submit", async (event) => {
   isPreviewing = false;
 });
 
-// Another project or service makes the narrower filters meaningless.
+// A choice loads the page anew, and the address names the list that had the focus. Each arrow key
+// is a choice, so the page waits for the last one.
+let choiceTimer;
 document.addEventListener("change", ({ target }) => {
   if (!target.matches("[role=search] select")) return;
-  const narrower = `[name=slot], [name=revision]${target.name === "project" ? ", [name=service]" : ""}`;
-  for (const input of target.form.querySelectorAll(narrower)) input.disabled = true;
-  target.form.submit();
+  clearTimeout(choiceTimer);
+  choiceTimer = setTimeout(() => {
+    // Another project or service makes the narrower filters meaningless.
+    const narrower = `[name=slot], [name=revision]${target.name === "project" ? ", [name=service]" : ""}`;
+    for (const input of target.form.querySelectorAll(narrower)) input.disabled = true;
+    target.form.action = `#focus=${target.form.contains(document.activeElement) ? document.activeElement.name : ""}`;
+    target.form.submit();
+  }, CHOICE_DELAY_S * 1000);
 });
+
+function restoreFocus() {
+  const name = location.hash.match(/^#focus=(\w+)$/)?.[1];
+  if (name && document.activeElement === document.body) document.querySelector(`[role=search] [name="${name}"]`)?.focus();
+}
 
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || dialog.open || event.target.matches("input, select, textarea")) return;
