@@ -8,7 +8,6 @@ no parser 14 ms, argparse 37, click 8.5 164, typer 0.29 226, cyclopts 5.4 312. T
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import gc
 import io
@@ -88,7 +87,6 @@ def _parse_and_run(arguments: Sequence[str], environment: Mapping[str, str] | No
     module = import_command(verb)
     from dray.cli.base.context import Context, print_message
     from dray.cli.base.settings import CliSettings
-    from dray.response_warnings import label_warning, receive_warnings
 
     if not hasattr(args, "settings"):  # daemons keep their own GC settings
         gc.set_threshold(GC_THRESHOLD)
@@ -99,13 +97,8 @@ def _parse_and_run(arguments: Sequence[str], environment: Mapping[str, str] | No
         for warning in settings.list_display_warnings(is_terminal=terminal, is_compose=compose):
             print_message(f"warning: {warning}", sys.stderr)
     context = Context(settings, sys.stdout, sys.stderr)
-
-    def print_warning(warning: str) -> None:
-        with contextlib.suppress(OSError):  # a closed stream must not fail the call
-            context.warn(label_warning(warning))
-
     try:
-        with receive_warnings(print_warning):
+        with context.print_warnings():
             status: int = module.run(args, context)
     except ModuleNotFoundError as error:
         from dray.cli.base.daemon_launcher import explain_missing_dependency

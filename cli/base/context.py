@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, TextIO
 from dray.addresses import HostPort
 from dray.cli.base.settings import CliSettings, OutputFormat
 from dray.contexts.store import ContextStore, config_directory
+from dray.response_warnings import label_warning, receive_warnings
 from dray.utils.terminal_text import escape_controls, escape_stream
 
 if TYPE_CHECKING:
@@ -83,6 +85,15 @@ class Context:
             print(text, file=self.out, flush=True)
         else:
             write_json_or_yaml(fields, chosen, self.out)
+
+    def print_warnings(self) -> contextlib.AbstractContextManager[object]:
+        """Return the block in which each warning of a response is printed, once."""
+
+        def show(warning: str) -> None:
+            with contextlib.suppress(OSError):  # a closed stream must not fail the call
+                self.warn(label_warning(warning))
+
+        return receive_warnings(show)
 
     def warn(self, text: str) -> None:
         """Print a message to standard error."""

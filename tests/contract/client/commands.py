@@ -29,8 +29,10 @@ async def run_command(made: Cluster, *words: str, out=None, environment=()) -> t
     def run() -> int:
         given = build_parser().parse_args(words)
         settings = CliSettings(hosts=(made.first.address,), environment=environment)
+        context = Context(settings, out, err)
         try:
-            status: int = import_command(given.verb).run(given, Context(settings, out, err))
+            with context.print_warnings():
+                status: int = import_command(given.verb).run(given, context)
         except DrayError as error:
             print(error, file=err)
             return exit_code_of(error)
