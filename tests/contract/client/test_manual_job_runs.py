@@ -67,6 +67,17 @@ async def test_a_manual_run_is_a_job_with_the_given_command_and_no_health_check(
         assert spec.task.container_name == "shell"
 
 
+async def test_a_run_beside_another_of_its_job_has_a_warning() -> None:
+    """So has its dry run. One-off commands of a service have none."""
+    async with cluster() as made, made.client() as client:
+        await client.apply_project(project_of(BACKUP, WEB))
+        for service in ("backup", "web", "web"):
+            assert not (await client.run_service("shop", service)).header.warnings
+        for write in (Write(dry_run=True), Write()):
+            [warning] = (await client.run_service("shop", "backup", write=write)).header.warnings
+            assert "shop/backup has not finished run 1;" in warning
+
+
 async def test_a_run_of_an_unknown_service_of_a_run_or_with_bad_options_is_refused() -> None:
     """Nothing is made of it."""
     async with cluster() as made, made.client() as client:

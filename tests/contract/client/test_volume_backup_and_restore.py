@@ -44,6 +44,7 @@ from dray.scheduler.features.volumes.core.problems import (
     list_backup_symptoms,
     list_restored_symptoms,
 )
+from dray.scheduler.state.core.ingress.status import format_time
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import VolumePin
@@ -381,6 +382,45 @@ async def test_a_failure_is_shown_until_a_backup_succeeds():
         events = (await root.list_events()).events
         reasons = [event.reason for event in events if event.subject == "shop/data"]
         assert sorted(reasons) == ["backup failed", "backup recovered"]
+
+
+async def test_a_failure_on_a_lost_node_has_its_time_and_no_advice_to_restore():
+    """The node may be back when it is read."""
+    async with shop() as (made, root, _):
+        lose_node(made, 2)
+        with pytest.raises(DrayError, match="was down"):
+            await drain(root.back_up_volume("shop", "data"))
+        history = (await root.list_protected_volumes()).volumes[0].backups
+        when = format_time(history.failed_unix_s)
+        assert history.problem.startswith(f"the attempt of {when} failed: n2, the node of")
+        assert "restore" not in history.problem
+
+
+async def test_a_volume_without_a_policy_keeps_its_last_backup_while_it_exists(monkeypatch):
+    """Its failure is no problem of the cluster."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop() as (made, root, _):
+        mirror, key = made.first.mirror, keys.volume_key("shop", "shop_logs")
+
+        async def wait_for_statuses(*names):
+            async with asyncio.timeout(DEADLINE_S):
+                while {key.volume for key in mirror.snapshot.backup_statuses} != set(names):
+                    await mirror.wait_revision(mirror.snapshot.revision + 1)
+
+        await made.write(Put(key, encode(VolumePin("shop", "shop_logs", node_id(2), 5, True))))
+        await drain(root.back_up_volume("shop", "logs"))
+        lose_node(made, 2)
+        with pytest.raises(DrayError, match="was down"):
+            await drain(root.back_up_volume("shop", "logs"))
+        await made.write(Delete(keys.backup_status_key("shop", "shop_wal")))
+        await wait_for_statuses("shop_data", "shop_wal", "shop_logs")  # the loop has run
+        [logs] = (await root.list_protected_volumes()).unscheduled
+        assert (logs.volume, logs.node, logs.target, logs.schedule) == ("logs", "n2", "s3", "")
+        assert logs.backups.succeeded_unix_s <= logs.backups.failed_unix_s
+        assert logs.backups.succeeded_unix_s
+        assert not [*list_backup_symptoms(mirror.snapshot, made.clock.unix_s())]
+        await made.write(Delete(key))
+        await wait_for_statuses("shop_data", "shop_wal")
 
 
 async def test_a_full_target_is_pruned_without_a_successful_backup(monkeypatch):

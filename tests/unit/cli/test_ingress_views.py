@@ -11,7 +11,7 @@ from dray.cli.views.access_log import AccessLogFormatter, find_matching_route
 from dray.cli.views.ingress import IngressView
 from dray.deploy.host_names import find_dns_problems
 from dray.model import IngressRoute, IngressScheme, ServiceKey
-from dray.views import GetIngressResponse, LogLine, RouteStatus, RouteTraffic
+from dray.views import CertificateStatus, GetIngressResponse, LogLine, RouteStatus, RouteTraffic
 from tests.support.builders import a_slot, task_id
 
 WEB: Final = ServiceKey("shop", "web")
@@ -34,6 +34,19 @@ def test_routes_are_shown_with_their_traffic() -> None:
     ]
     shown = json.loads(json.dumps(view.to_json()))["routes"]
     assert [each["requests_per_s"] for each in shown] == [12.34, 0.0, None, None]
+
+
+def test_a_redirecting_name_has_a_row_with_its_own_certificate() -> None:
+    """It is down with its route."""
+    route = IngressRoute("a.test", 80, redirect_from=("www.a.test",))
+    status = RouteStatus(WEB, route, "local", 9e6, state="down", reason="shop/web is stopped")
+    failed = CertificateStatus("www.a.test", problem="refused")
+    table = IngressView(GetIngressResponse(routes=(status,), certificates=(failed,)), 0.0).table()
+    assert [(row[0], row[2], row[-1]) for row in table.rows] == [
+        ("https://a.test", "down", "shop/web is stopped"),
+        ("https://www.a.test", "down", "redirects to a.test"),
+    ]
+    assert table.failing_cells == {(0, "STATE"), (1, "STATE"), (1, "CERTIFICATE")}
 
 
 def test_traffic_figures_that_round_to_100_or_1000_print_without_an_exponent() -> None:

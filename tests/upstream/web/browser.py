@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import re
 import shlex
 import shutil
+import socket
 import subprocess
 import tarfile
+import threading
 
-from playwright.sync_api import sync_playwright
+from playwright.sync_api import expect, sync_playwright
 
+from dray.cli.web.serving import create_server
 from tests.conventions.tree import TOP
 from tests.e2e.cluster import DRAY
 from tests.lab.process import program_environment
@@ -83,6 +87,23 @@ def open_page(browser, link):
     finally:
         page.screenshot(path=SCREENSHOTS / "last.png")
         context.close()
+
+
+@contextlib.contextmanager
+def open_example(dashboard):
+    """Serve a fake dashboard on loopback, and yield a page that has logged in."""
+    server = create_server(dashboard.app)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        link = f"http://127.0.0.1:{listener.getsockname()[1]}/#login={dashboard.codes[-1]}"
+        thread = threading.Thread(target=lambda: asyncio.run(server.serve([listener])))
+        thread.start()
+        try:
+            with chromium() as browser, open_page(browser, link) as page:
+                expect(page.locator(".identity")).to_be_attached()
+                yield page
+        finally:
+            server.should_exit = True
+            thread.join()
 
 
 def fetch_axe(directory):

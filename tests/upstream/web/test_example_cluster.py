@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import socket
-import threading
 from dataclasses import replace
 
 import pytest
 from playwright.sync_api import expect
 
-from dray.cli.web.serving import create_server
 from dray.errors import Unavailable
 from dray.model import IngressRoute
 from dray.views import (
@@ -34,10 +29,9 @@ from tests.unit.cli.web.fake_dashboard import CRASH, WEB, Dashboard, diagnose, r
 from tests.upstream.web import user_actions
 from tests.upstream.web.browser import (
     SCREENSHOTS,
-    chromium,
     fetch_axe,
     find_serious_violations,
-    open_page,
+    open_example,
 )
 
 pytestmark = pytest.mark.timeout(900)
@@ -46,23 +40,6 @@ PATH_BY_NAME = {
     f"example-{name}": path.replace("worker", "web").replace("host1", "n2")
     for name, path in user_actions.PATH_BY_NAME.items()
 }
-
-
-@contextlib.contextmanager
-def open_example(dashboard):
-    """Serve a fake dashboard on loopback, and yield a page that has logged in."""
-    server = create_server(dashboard.app)
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        link = f"http://127.0.0.1:{listener.getsockname()[1]}/#login={dashboard.codes[-1]}"
-        thread = threading.Thread(target=lambda: asyncio.run(server.serve([listener])))
-        thread.start()
-        try:
-            with chromium() as browser, open_page(browser, link) as page:
-                expect(page.locator(".identity")).to_be_attached()
-                yield page
-        finally:
-            server.should_exit = True
-            thread.join()
 
 
 def build_healthy_cluster():

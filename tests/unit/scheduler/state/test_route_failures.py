@@ -16,6 +16,7 @@ from dray.model import (
     NodeCondition,
     RouteRequests,
     ServiceExtensions,
+    SlotKey,
     TaskUsage,
 )
 from dray.scheduler.features.alerts.core.tracking import ProblemTracker
@@ -23,11 +24,12 @@ from dray.scheduler.features.ingress.feature import INGRESS
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.diagnosis import diagnose
-from dray.scheduler.state.core.ingress.routes import ingress_targets
+from dray.scheduler.state.core.ingress.routes import ingress_targets, route_statuses
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.state.core.route_failures import (
     describe_closed_port,
     describe_failing_routes,
+    judge_routes,
     list_route_symptoms,
 )
 from dray.scheduler.state.core.traffic import TrafficAggregator
@@ -98,6 +100,31 @@ def test_a_timed_out_request_to_a_closed_port_is_a_problem_until_the_port_opens(
     site.ports = (8081,)
     assert (site.run(120), site.target.wait_s) == ([], 40)
     assert len(site.snapshot.problem_log.problems) == 1
+
+
+def test_a_route_is_up_only_while_its_service_and_a_proxy_serve():
+    """A node that is merely silent leaves it unknown."""
+    site = Site((8081,))
+    proxy = a_task(2, SlotKey(PROXY.project, PROXY.service, 1))
+    site.snapshot = a_snapshot(site.snapshot.services.values(), {1: [a_task(1)], 2: [proxy]})
+
+    def judge(web=NodeCondition.READY, proxy=NodeCondition.READY, **changes):
+        state = site.observe()
+        nodes = {node_id(1): NodeObservation(web, 0.0), node_id(2): NodeObservation(proxy, 0.0)}
+        reports = {task_id(n): AttemptReport(task_id(n), 1, AttemptState.RUNNING) for n in (1, 2)}
+        leader = replace(state.leader_state, observed=ObservedState(nodes, reports))
+        state = replace(state, **{"leader_state": leader, "now_unix_s": 600.0, **changes})
+        [status] = judge_routes(state, route_statuses(state.snapshot))
+        return f"{status.state}: {status.reason}"
+
+    assert judge() == "up: "
+    assert judge(web=NodeCondition.DOWN).startswith("down: no replica of shop/web serves")
+    assert judge(proxy=NodeCondition.DOWN).startswith(f"down: no replica of {PROXY.project}/")
+    assert judge(web=NodeCondition.UNKNOWN).startswith("unknown: ")
+    assert judge(leader_state=None) == "unknown: no leader responds"
+    assert judge(snapshot=Site((), replicas=0).snapshot) == "down: shop/web is stopped"
+    site.ports = (80,)
+    assert judge() == f"down: {WRONG_PORT}"
 
 
 def test_an_open_port_that_fails_its_check_is_not_called_closed():
