@@ -48,6 +48,20 @@ def parse_past_time(text: str) -> float:
     return parse_time(text, SystemClock().unix_s())
 
 
+def parse_past_time_ns(text: str) -> int:
+    """Parse a time into Unix nanoseconds; a Unix time keeps all nine digits of its fraction."""
+    unix_s = parse_past_time(text)
+    seconds, dot, fraction = text.partition(".")
+    is_exact = dot and seconds.isdecimal() and fraction.isdecimal()
+    unix_ns = int(seconds + f"{fraction:0<9.9}") if is_exact else round(unix_s * 1e6) * 1_000
+    return max(1, min(unix_ns, 2**63 - 1))  # the API's range, in which 0 is the end
+
+
+def format_time_ns(unix_ns: int) -> str:
+    """Return a time as `parse_past_time_ns` reads it."""
+    return f"{unix_ns // 10**9}.{unix_ns % 10**9:09}"
+
+
 def parse_time(text: str, now_s: float) -> float:
     """Parse a time into Unix seconds, as `docker logs --since` does.
 

@@ -9,12 +9,17 @@ from __future__ import annotations
 import argparse
 import contextlib
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, AsyncIterator, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
-from dray.cli.base.arguments import parse_past_time, reports_as_compose
+from dray.cli.base.arguments import (
+    format_time_ns,
+    parse_past_time,
+    parse_past_time_ns,
+    reports_as_compose,
+)
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import (
@@ -32,18 +37,20 @@ from dray.utils.terminal_text import get_raw_stream
 lazy from dray.cli.workflows.services.selection import fetch_services, list_pre_start_steps
 
 if TYPE_CHECKING:
-    from dray.views import LogLine, LogQuery, RouteStatus, StreamLogsResponse
+    from dray.views import LogLine, LogPage, LogQuery, RouteStatus, StreamLogsResponse
 
 
 EXAMPLES = {
     "dray logs -f shop/web": "follow the logs of all replicas",
     "dray logs --since 10m -t shop/web.2": "show the last 10 minutes of replica 2",
     "dray logs --previous shop/web": "show what the last container wrote before it ended",
-    "dray logs --grep '(?i)timeout' shop/web": "search all kept lines",
+    "dray logs --search timeout shop/web": "search all kept lines",
+    "dray logs --at 2026-01-31T03:12 -t shop/web": "show the lines around a time",
 }
 
 TAIL_LINES_MAX = 100_000
 TAIL_LINES_DEFAULT = "100"
+PAGE_LINES_DEFAULT = 50  # on each side
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -68,7 +75,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         help=(
             'number of lines from the end of each replica\'s log, or "all" (default: all; 100 '
-            "on a terminal or with --access, unless --since, --until or --grep is given)"
+            "on a terminal or with --access, unless a time or a search is given)"
         ),
     )
     parser.add_argument(
@@ -83,6 +90,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="TIME",
         help="until this time, written as for --since",
     )
+    _add_page_flags(parser)
     add_index_flag(parser)
     _add_filters(parser)
     parser.add_argument(
@@ -100,6 +108,28 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--no-color", action="store_true", help="no colours, as with $NO_COLOR")
 
 
+def _add_page_flags(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--at",
+        type=parse_past_time_ns,
+        metavar="TIME",
+        help=f"one page: {PAGE_LINES_DEFAULT} lines of all replicas together on each side of this "
+        "time, written as for --since or as -t prints it",
+    )
+    parser.add_argument(
+        "--before", type=_parse_count, metavar="N", help="one page: N lines before --at, or the end"
+    )
+    parser.add_argument(
+        "--after", type=_parse_count, metavar="N", help="one page: N lines from --at on"
+    )
+
+
+def _parse_count(text: str) -> int:
+    if not text.isdecimal() or len(text) > 9:
+        raise argparse.ArgumentTypeError(f"{text[:40]!r} is not a number of lines")
+    return int(text)
+
+
 def _add_filters(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--previous",
@@ -112,12 +142,18 @@ def _add_filters(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         help="only the containers of this revision of one service; see `dray history`",
     )
-    parser.add_argument(
+    search = parser.add_mutually_exclusive_group()
+    search.add_argument(
+        "--search",
+        default="",
+        metavar="TEXT",
+        help="only lines that contain this text in any letter case, searched on the nodes",
+    )
+    search.add_argument(
         "--grep",
         default="",
         metavar="PATTERN",
-        help="only lines that match this regular expression (RE2), searched on the nodes; "
-        "(?i) at its start ignores case",
+        help="only lines that match this regular expression (RE2); (?i) at its start ignores case",
     )
 
 
@@ -156,6 +192,7 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
         container_names=names if reports_as_compose(args) else None,
     )
     has_defaults = not (args.tail or args.since is not None or query.follow or query.has_filter)
+    query = replace(query, with_matches=is_color)
     line_counts: Counter[tuple[object, str]] = Counter()  # by slot and task
     stream = _LogStream(
         context, outlasts_stop=not (is_named_by_file(args) or reports_as_compose(args))
@@ -168,13 +205,25 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
             printer.widen_prefix(lines)
             get_raw_stream(context.out).writelines(printer.format_line(line) for line in lines)
             context.out.flush()
-            if has_defaults:
+            if has_defaults and not query.page:
                 line_counts.update((line.slot, line.task_id) for line in lines)
     if query.tail and max(line_counts.values(), default=0) >= query.tail:
         context.warn(f"note: these are the last {query.tail} lines; `--tail all` shows all")
     if len({slot for slot, _ in line_counts}) < len(line_counts):
         context.warn("note: this includes replaced containers; see --since and --revision")
+    for note in _describe_other_pages(query.page, stream.edges_unix_ns) if query.page else ():
+        context.warn(note)
     return stream.exit_code
+
+
+def _describe_other_pages(page: LogPage, edges_unix_ns: tuple[int, int]) -> Iterator[str]:
+    """Yield the flags that continue a page on each side."""
+    count = max(page.lines_before, page.lines_after)
+    for side, flag, unix_ns in zip(
+        ("older", "newer"), ("before", "after"), edges_unix_ns, strict=True
+    ):
+        if unix_ns:
+            yield f"note: {side} lines: --at {format_time_ns(unix_ns)} --{flag} {count}"
 
 
 async def _drop_one_offs(
@@ -322,10 +371,12 @@ class _LogStream:
 
     Attributes:
         exit_code: A failure once a node that has requested lines has not sent them.
+        edges_unix_ns: Where the older and the newer page meet the one that was read; 0: nowhere.
     """
 
     def __init__(self, context: Context, *, outlasts_stop: bool = True) -> None:
         self.exit_code = ExitCode.CONVERGED
+        self.edges_unix_ns = (0, 0)
         self._context = context
         self._outlasts_stop = outlasts_stop
         self._next_host: HostPort | None = None
@@ -338,6 +389,8 @@ class _LogStream:
         async with contextlib.aclosing(stream_logs_with_resume(query, self._connect)) as replies:
             async for reply in replies:
                 yield reply.lines
+                if reply.older_unix_ns or reply.newer_unix_ns:
+                    self.edges_unix_ns = (reply.older_unix_ns, reply.newer_unix_ns)
                 for notice in reply.notices:
                     self._context.warn(notice.message)
                     if notice.node_id and not waits_for_nodes:
@@ -383,7 +436,8 @@ def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:
         raise UsageError("--access takes neither --previous nor --revision")
     if args.revision is not None and not 1 <= args.revision < 2**63:
         raise UsageError(f"--revision takes a number from `dray history`, not {args.revision}")
-    is_search = args.since is not None or args.until is not None or bool(args.grep)
+    page = _build_page(args)
+    is_search = args.since is not None or args.until is not None or args.grep or args.search or page
     is_piped = not args.access and not context.out.isatty()
     tail = args.tail or ("all" if is_search or is_piped else TAIL_LINES_DEFAULT)
     tail = "all" if tail.startswith("-") and tail[1:].isdecimal() else tail  # as in Docker
@@ -400,4 +454,20 @@ def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:
         previous=args.previous,
         revision=args.revision,
         grep=args.grep,
+        search=args.search,
+        page=page,
     )
+
+
+def _build_page(args: argparse.Namespace) -> LogPage | None:
+    from dray.views import LogPage
+
+    has_count = args.before is not None or args.after is not None
+    if args.at is None and not has_count:
+        return None
+    if args.follow or args.tail or args.access:
+        raise UsageError("--at, --before and --after take none of --follow, --tail and --access")
+    if args.after and args.at is None:
+        raise UsageError("--after needs --at")
+    counts = (args.before or 0, args.after or 0) if has_count else (PAGE_LINES_DEFAULT,) * 2
+    return LogPage(args.at or 0, *counts)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dray.cli.base.arguments import parse_past_time
+from dray.cli.base.arguments import parse_past_time_ns
 from dray.cli.core.storage_pruning import group_images_by_tag, list_node_volumes
 from dray.cli.dashboard.core.graphs import GraphPage
 from dray.cli.dashboard.core.list_pages import (
@@ -42,7 +43,7 @@ from dray.errors import (
 )
 from dray.model import Event, ProjectSpec, ServiceKey
 from dray.response_warnings import receive_warnings
-from dray.views import LogQuery, UsageHistory, UsageQuery, WatchKind
+from dray.views import LogLine, LogPage, LogQuery, UsageHistory, UsageQuery, WatchKind
 
 if TYPE_CHECKING:
     from dray.cli.dashboard.core.cluster_state import ClusterState
@@ -58,6 +59,7 @@ GRAPHS_REFRESH_INTERVAL_S: Final = 10.0
 CONCURRENT_REQUESTS_MAX: Final = 16  # projects or nodes
 EXTRA_NODES_QUERIED_MAX: Final = 32  # other nodes queried, which may have run it earlier
 INITIAL_LOG_LINES: Final = 200  # of each task
+LOG_PAGE_LINES: Final = 1_000  # of all tasks together
 LOG_LINES_ON_EXPLAIN_PAGE: Final = 20
 LOG_LINES_IN_DETAILS: Final = 5
 
@@ -84,7 +86,7 @@ async def load_page(page: Page, sources: PageDataSources, changed: Callable[[], 
     if isinstance(page, TextPage):
         if location.kind is PageKind.LOGS:
             page.clear()
-            await _follow_logs(page, client, changed)
+            await _load_logs(page, client, changed)
         elif location.kind is PageKind.EXPLAIN:
             page.clear()
             reply = await client.explain_service(
@@ -327,38 +329,59 @@ def _event_matches_page(event: Event, location: PageLocation) -> bool:
     )
 
 
-async def _follow_logs(page: TextPage, client: Client, changed: Callable[[], None]) -> None:
-    location = page.location
-    query = LogQuery(
-        location.project,
-        location.services,
-        location.slots,
-        tail=None if page.log_start_text else INITIAL_LOG_LINES,
-        since_unix_s=_parse_since(page.log_start_text),
-        follow=not location.is_previous,
-        previous=location.is_previous,
-    )
+async def _load_logs(page: TextPage, client: Client, changed: Callable[[], None]) -> None:
+    """Follow the newest lines, or read one page of the kept ones."""
+    location, search = page.location, page.log_search
+    query = LogQuery(location.project, location.services, location.slots)
+    query = replace(query, previous=location.is_previous)
+    if page.is_log_page:
+        is_pattern = len(search) > 2 and search[0] == search[-1] == "/"
+        wanted = build_log_page(page.log_start_text, page.log_side, LOG_PAGE_LINES)
+        query = replace(query, page=wanted, with_matches=True)
+        query = replace(query, grep=search[1:-1]) if is_pattern else replace(query, search=search)
+    else:
+        query = replace(query, tail=INITIAL_LOG_LINES, follow=not location.is_previous)
     decoder = LogLineDecoder()
-    page.is_loading = False  # nothing may ever be written
+    page.is_loading, page.log_edges_unix_ns = page.is_log_page, (0, 0)  # no line may ever come
     async for reply in stream_logs_with_resume(query, client.stream_logs):
-        texts = []
-        for line in reply.lines:
-            body = decoder.decode(line)
-            slot = line.slot
-            head = f"{slot.service}.{slot.slot}" if slot else line.task_id[:8]
-            texts.append(TextLine(body, head, format_timestamp(line.unix_ns / 1e9)[11:-1]))
+        texts = [_describe_log_line(line, decoder) for line in reply.lines]
         texts += [TextLine(notice.message, tone=Tone.DIM) for notice in reply.notices]
-        page.append_lines(texts)
+        if texts:
+            page.append_lines(texts)
+        if reply.older_unix_ns or reply.newer_unix_ns:
+            page.log_edges_unix_ns = (reply.older_unix_ns, reply.newer_unix_ns)
         changed()
+    page.is_loading = False
+    if query.page is not None and page.lines:
+        at_ns = query.page.at_unix_ns or math.inf
+        later = (number for number, text in enumerate(page.lines) if text.unix_ns >= at_ns)
+        page.show_line(next(later, len(page.lines) - 1))
 
 
-def _parse_since(since: str) -> float | None:
-    """Return the time that was typed; None: nothing was.
+def _describe_log_line(line: LogLine, decoder: LogLineDecoder) -> TextLine:
+    pieces, slot = decoder.split_at_matches(line), line.slot
+    return TextLine(
+        "".join(pieces),
+        f"{slot.service}.{slot.slot}" if slot else line.task_id[:8],
+        format_timestamp(line.unix_ns / 1e9)[11:-1],
+        unix_ns=line.unix_ns,
+        matches=tuple(pieces[1::2]),
+    )
+
+
+def build_log_page(time: str, side: str, lines: int) -> LogPage:
+    """Return the page of so many lines around a time, or on one side of it.
+
+    Args:
+        time: As for `dray logs --at`; empty: the end.
+        side: "before", "after", or empty for both.
 
     Raises:
         InvalidRequest: It is no time.
     """
     try:
-        return parse_past_time(since) if since else None
+        at_unix_ns = parse_past_time_ns(time) if time else 0
     except argparse.ArgumentTypeError as error:
         raise InvalidRequest(str(error)) from error
+    before = lines if side == "before" or not time else 0 if side == "after" else lines // 2
+    return LogPage(at_unix_ns, before, lines - before)

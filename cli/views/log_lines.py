@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import zlib
 from collections.abc import Iterable, Mapping
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dray.cli.views.text import format_timestamp
@@ -45,6 +46,13 @@ class LogLineDecoder:
         if line.is_partial:
             self._decoders_of_partial_lines[source] = decoder
         return decoder.decode(line.line, not line.is_partial)
+
+    def split_at_matches(self, line: LogLine) -> list[str]:
+        """Return a line's text in pieces; every second one is a match of the search."""
+        if not line.matches:
+            return [self.decode(line)]
+        offsets = (0, *(at for match in line.matches for at in (match.start, match.end)), None)
+        return [line.line[start:end].decode(errors="replace") for start, end in pairwise(offsets)]
 
 
 def _source_of(line: LogLine) -> _LogSource:
@@ -94,11 +102,13 @@ class LogLineFormatter:
         return (number == 1 and self._container_names.get(service)) or f"{service}-{number}"
 
     def format_line(self, line: LogLine) -> str:
-        """Format a line; the parts of one long line are joined.
+        """Format a line; the parts of one long line are joined, and matches are inverted.
 
         A process's last output may lack a newline.
         """
-        source, body = _source_of(line), self._decoder.decode(line)
+        source, pieces = _source_of(line), self._decoder.split_at_matches(line)
+        pieces[1::2] = (f"\x1b[7m{match}\x1b[27m" for match in pieces[1::2])
+        body = "".join(pieces)
         head = ""
         if self._unterminated_line_source != source:
             head = ("\n" if self._unterminated_line_source else "") + self._format_prefix(line)

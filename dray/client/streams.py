@@ -20,7 +20,7 @@ from dray.api.v1 import cluster_pb2, node_pb2, stream_pb2
 from dray.client.base import ClientCore
 from dray.client.channels import to_dray_error
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
-from dray.errors import DrayError, PeerMisbehaved, Unavailable
+from dray.errors import DrayError, PeerMisbehaved, Unavailable, Unimplemented
 from dray.utils.backoff import Backoff
 
 _RECONNECT_BACKOFF: Final = Backoff(first_s=0.05, max_s=2.0)
@@ -120,6 +120,11 @@ class StreamCalls(ClientCore):
         request = cluster_pb2.StreamLogsRequest(query=to_proto(query, stream_pb2.LogQuery))
         async for reply in self._stream_and_decode(request, views.StreamLogsResponse):
             self.note(reply.header)
+            if reply.header and not reply.supports_pages and (query.page or query.search):
+                raise Unimplemented(  # it would send all lines
+                    "the leader cannot page through logs or search them for plain text",
+                    hint="it runs an older version of dray: upgrade it",
+                )
             yield reply
 
     async def watch(

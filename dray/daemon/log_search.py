@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
 from dray.errors import InvalidRequest
 
 PATTERN_CHARS_MAX: Final = 1_000
+SEARCH_CHARS_MAX: Final = 500
+MATCHES_MAX: Final = 100  # of one line
 _MEMORY_BYTES_MAX: Final = 2 * 1024 * 1024  # of the compiled pattern and its state cache
 _INSTRUCTIONS_MAX: Final = 5_000  # bounds the time per byte
 
@@ -49,10 +52,30 @@ class LinePattern:
             index, start = index + 1, text.index(b"\n", offset) + 1
         return indexes
 
+    def find_matches(self, line: bytes) -> list[tuple[int, int]]:
+        """Return the start and the end of the first matches in a line, except empty ones."""
+        spans = (match.span() for match in islice(self._regexp.finditer(line), MATCHES_MAX))
+        return [(start, end) for start, end in spans if start < end]
+
+
+def build_text_pattern(text: str) -> str:
+    """Return the pattern that finds a plain text in any letter case.
+
+    Raises:
+        InvalidRequest: The text is too long.
+    """
+    pattern = "(?i)\\Q" + text.replace("\\E", "\\E\\\\\\QE")  # only \E ends a quotation
+    if len(text) > SEARCH_CHARS_MAX or len(pattern) > PATTERN_CHARS_MAX:
+        raise InvalidRequest(
+            f"a search takes at most {SEARCH_CHARS_MAX} characters",
+            context={"field": "query.search"},
+        )
+    return pattern
+
 
 def _invalid(reason: str) -> InvalidRequest:
     return InvalidRequest(
         f"cannot search for this pattern: {reason}",
-        hint="it is a regular expression in RE2's syntax; put \\Q before plain text",
+        hint="it is a regular expression in RE2's syntax; a search for plain text needs no escapes",
         context={"field": "query.grep"},
     )

@@ -158,7 +158,9 @@ from .jobs import Run as Run
 from .log_positions import LogPositions as LogPositions
 from .logs import LogLine as LogLine
 from .logs import LogLines as LogLines
+from .logs import LogMatch as LogMatch
 from .logs import LogNotice as LogNotice
+from .logs import LogPage as LogPage
 from .logs import LogPosition as LogPosition
 from .logs import LogQuery as LogQuery
 from .logs import LogStream as LogStream

@@ -29,6 +29,25 @@ class LogPosition:
 
 
 @dataclass(frozen=True, slots=True)
+class LogPage:
+    """The log lines around a time.
+
+    Each side ends early after 2 MiB, and has further lines if they share the time of its farthest
+    one. So pages that meet at a time neither lose nor repeat a line.
+
+    Attributes:
+        at_unix_ns: The time, nanoseconds since 1970: that of a line, or an edge of another page. 0:
+            the end.
+        lines_before: The number of lines before the time, 0 to 5,000.
+        lines_after: The number of lines at or after the time, 0 to 5,000.
+    """
+
+    at_unix_ns: int = 0
+    lines_before: int = 0
+    lines_after: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class LogQuery:
     """A query for log lines.
 
@@ -56,6 +75,11 @@ class LogQuery:
             empty: all.
         hides_secrets: Set by schedulers for nodes: the lines are quoted in a diagnosis or an alert,
             so the secrets and passwords of the services' tasks on that node are hidden.
+        search: Only lines that contain this text in any letter case, at most 500 characters; in
+            place of `grep`. Empty: all.
+        page: Only the lines nearest to a time, of all containers together; in place of `tail`,
+            `follow` and `read_to`. None: all.
+        with_matches: Each line has the `matches` of `search` or `grep`.
     """
 
     project: str
@@ -74,11 +98,27 @@ class LogQuery:
     kept_revisions: tuple[int, ...] = ()
     attempts: tuple[LogPosition, ...] = ()
     hides_secrets: bool = False
+    search: str = ""
+    page: LogPage | None = None
+    with_matches: bool = False
 
     @property
     def has_filter(self) -> bool:
         """Whether the query selects lines by their container, revision or text."""
-        return self.previous or self.revision is not None or bool(self.grep)
+        return self.previous or self.revision is not None or bool(self.grep or self.search)
+
+
+@dataclass(frozen=True, slots=True)
+class LogMatch:
+    """A part of a log line that a search has found.
+
+    Attributes:
+        start: The offset of the match's first byte in the line.
+        end: The offset after the match's last byte.
+    """
+
+    start: int = 0
+    end: int = 0
 
 
 class LogStream(enum.Enum):
@@ -104,6 +144,7 @@ class LogLine:
         line: The line without its end, at most 64 KiB; longer ones come in parts. Any bytes, not
             always UTF-8.
         is_partial: More parts of this line follow.
+        matches: With the query's `with_matches`: the line's first 100 matches, in order.
     """
 
     task_id: TaskId
@@ -113,6 +154,7 @@ class LogLine:
     stream: LogStream | None = None
     line: bytes = b""
     is_partial: bool = False
+    matches: tuple[LogMatch, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,9 +195,18 @@ class StreamLogsResponse:
         notices: What the reader should know.
         is_filtered: The query's `previous`, `revision` or `grep` is applied; in the first message
             only.
+        supports_pages: The leader knows the query's `page`, `search` and `with_matches`; in the
+            first message only.
+        older_unix_ns: After a page's last line: `lines_before` this time are the older page. 0:
+            there is none.
+        newer_unix_ns: After a page's last line: `lines_after` this time are the newer page. 0:
+            there is none.
     """
 
     header: ResponseHeader | None = None
     lines: tuple[LogLine, ...] = ()
     notices: tuple[LogNotice, ...] = ()
     is_filtered: bool = False
+    supports_pages: bool = False
+    older_unix_ns: int = 0
+    newer_unix_ns: int = 0

@@ -347,12 +347,15 @@ class LogQuery:
         since_unix_ns: Only lines after this time; None: from the start.
         until_unix_ns: Only lines up to this time; None: to the end.
         tail_lines: Only so many of the last existing lines; None: all. Applied before the times.
+        last_lines: The reader needs only so many of the last lines within the times, so earlier
+            ones may be left out; None: it needs all.
     """
 
     follow: bool = False
     since_unix_ns: int | None = None
     until_unix_ns: int | None = None
     tail_lines: int | None = None
+    last_lines: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

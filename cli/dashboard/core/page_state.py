@@ -190,12 +190,19 @@ class ListPage(Page):
 
 
 class TextLine(NamedTuple):
-    """A line of a text page, with an optional prefix such as its log source."""
+    """A line of a text page, with an optional prefix such as its log source.
+
+    Attributes:
+        unix_ns: When a log line was written.
+        matches: The parts of a log line that the cluster's search has found.
+    """
 
     body: str
     source_prefix: str = ""
     timestamp: str = ""
     tone: Tone = Tone.PLAIN
+    unix_ns: int = 0
+    matches: tuple[str, ...] = ()
 
 
 class TextPage(Page):
@@ -207,7 +214,10 @@ class TextPage(Page):
         shows_timestamps: Whether timestamps are shown.
         search_text: The search text.
         is_following: Whether the view stays at the end.
-        log_start_text: The log start time as typed; empty for the last lines.
+        log_start_text: The time around which logs are read, as typed; empty for the last lines.
+        log_side: "before" or "after": only the lines on that side of the time.
+        log_search: What the cluster searches all kept lines for: a text, or a /pattern/.
+        log_edges_unix_ns: Where the older and the newer page of logs begin; 0: there is none.
     """
 
     def __init__(self, place: PageLocation) -> None:
@@ -218,12 +228,30 @@ class TextPage(Page):
         self.shows_timestamps = False
         self.search_text = ""
         self.is_following = place.kind is PageKind.LOGS
-        self.log_start_text = ""
+        self.log_start_text = self.log_side = self.log_search = ""
+        self.log_edges_unix_ns = (0, 0)
         self.source_prefix_width = 0
         self._last_match_row = -1  # the row that was found last
+        self._shown_line_number: int | None = None  # until the next layout is known
         self._layout_width = 0
         self._total_bytes = 0  # of all lines
         self._wrapped_rows: list[tuple[int, str]] = []  # line and part of it, as they are laid out
+
+    @property
+    def is_log_page(self) -> bool:
+        """Whether it shows one page of the kept logs, and gets no new lines."""
+        return bool(self.log_start_text or self.log_search)
+
+    @property
+    def current_line_number(self) -> int | None:
+        """The line that was found last if it is in view, else the first in view; None: no lines."""
+        visible = range(self.first_visible_row, self.first_visible_row + self.height)
+        row = self._last_match_row if self._last_match_row in visible else self.first_visible_row
+        return self._wrapped_rows[row][0] if row < len(self._wrapped_rows) else None
+
+    def show_line(self, number: int) -> None:
+        """Make a line the current one, in the middle of the view."""
+        self._shown_line_number, self.is_following = number, False
 
     def append_lines(self, texts: Iterable[TextLine]) -> None:
         """Add lines at the end."""
@@ -272,6 +300,10 @@ class TextPage(Page):
         """Return the number of a line and the part of it that is shown, for every row."""
         if width != self._layout_width:
             self.lay_out(width)
+        if self._shown_line_number is not None:
+            self._last_match_row = bisect_left(self._wrapped_rows, (self._shown_line_number, ""))
+            self.first_visible_row = self._last_match_row - self.height // 2
+            self._shown_line_number = None
         last = max(0, len(self._wrapped_rows) - self.height)
         self.first_visible_row = (
             last if self.is_following else max(0, min(self.first_visible_row, last))
@@ -309,12 +341,14 @@ class TextPage(Page):
         self.is_following = self.location.kind is PageKind.LOGS and self.first_visible_row == last
 
     def jump_to_match(self, step: int) -> bool:
-        """Scroll to the next row that has the search text, or with -1 to the previous one."""
+        """Scroll to the next row with a match, or with -1 to the previous one."""
         wanted = self.search_text.lower()
         count = len(self._wrapped_rows)
         for passed in range(1, count + 1):
             row = (self._last_match_row + step * passed) % count
-            if wanted in self._wrapped_rows[row][1].lower():
+            number, part = self._wrapped_rows[row]
+            matches = (wanted,) if wanted else self.lines[number].matches
+            if any(match.lower() in part.lower() for match in matches):
                 self._last_match_row = self.first_visible_row = row
                 self.is_following = False
                 return True

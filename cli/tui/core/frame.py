@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 from typing import Final
 
@@ -32,7 +33,12 @@ from dray.cli.tui.core.key_bindings import (
 )
 from dray.cli.tui.core.state import Command, Prompt
 from dray.cli.tui.core.verdict import summarize_health
-from dray.cli.views.text import format_condition, format_cpu_millis, get_current_usage
+from dray.cli.views.text import (
+    format_condition,
+    format_cpu_millis,
+    format_timestamp,
+    get_current_usage,
+)
 from dray.response_warnings import label_warning
 from dray.units import format_size
 from dray.views.text import pluralize
@@ -194,8 +200,14 @@ def _filter_and_count_spans(session: Session) -> list[Span]:
         assert isinstance(page, TextPage)
         state = "following" if page.is_following else "paused; End follows"
         state = "ended" if page.location.is_previous else state
-        since = f"since {page.log_start_text}, " if page.log_start_text else ""
-        spans.append(Span(f"{since}{pluralize(len(page.lines), 'line')}, {state}", Tone.DIM))
+        if page.log_search:
+            spans.append(Span(f"search: {page.log_search}", Tone.ACTIVE, "search"))
+        if page.is_log_page:
+            first_ns = next((text.unix_ns for text in page.lines if text.unix_ns), 0)
+            sides = zip(("[ older", "] newer"), page.log_edges_unix_ns, strict=True)
+            start = f"from {format_timestamp(first_ns / 1e9)}" if first_ns else "not following"
+            state = ", ".join((start, *(key for key, unix_ns in sides if unix_ns)))
+        spans.append(Span(f"{pluralize(len(page.lines), 'line')}, {state}", Tone.DIM))
     return [part for span in spans for part in (Span(COLUMN_GAP), span)][1:]
 
 
@@ -413,6 +425,10 @@ def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
             empty = "there is no output of a previous container"
         return [Line(), single_span_line(f"   {empty}", width, Tone.DIM)]
     lines = []
+    is_live = page.is_following and not page.is_log_page
+    current = (
+        page.current_line_number if page.location.kind is PageKind.LOGS and not is_live else None
+    )
     before = rows[page.first_visible_row - 1][0] if page.first_visible_row else -1
     for number, part in rows[page.first_visible_row : page.first_visible_row + height]:
         text = page.lines[number]
@@ -426,9 +442,9 @@ def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
                 else ""
             )
         spans = (
-            Span(" "),
+            Span(">" if number == current and number != before else " ", Tone.ACTIVE),
             Span(pad_or_truncate(head, columns), _log_source_tone(text)),
-            *_highlight_matches(part, page, text.tone),
+            *_highlight_matches(part, filter(None, (page.search_text, *text.matches)), text.tone),
         )
         lines.append(Line(spans))
         before = number
@@ -440,18 +456,11 @@ def _log_source_tone(text: TextLine) -> Tone:
     return _LOG_SOURCE_TONES[sum(text.source_prefix.encode()) % len(_LOG_SOURCE_TONES)]
 
 
-def _highlight_matches(part: str, page: TextPage, tone: Tone) -> list[Span]:
-    """Return a text's spans with the search matches highlighted."""
-    wanted = page.search_text.lower()
-    lower = part.lower()
-    if not wanted or wanted not in lower or len(lower) != len(part):
-        return [Span(part, tone)]
-    spans, start = [], 0
-    while (at := lower.find(wanted, start)) >= 0:
-        end = at + len(wanted)
-        spans += [Span(part[start:at], tone), Span(part[at:end], Tone.SEARCH_MATCH)]
-        start = end
-    return [*spans, Span(part[start:], tone)]
+def _highlight_matches(part: str, wanted: Iterable[str], tone: Tone) -> list[Span]:
+    """Return a text's spans with some texts highlighted, in any letter case."""
+    pattern = "|".join(map(re.escape, sorted(set(wanted), key=len, reverse=True)))
+    pieces = re.split(f"({pattern})", part, flags=re.IGNORECASE) if pattern else [part]
+    return [Span(piece, Tone.SEARCH_MATCH if at % 2 else tone) for at, piece in enumerate(pieces)]
 
 
 def _usage_overview(session: Session, width: int, height: int) -> list[Line]:

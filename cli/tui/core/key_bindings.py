@@ -8,7 +8,7 @@ from typing import Final
 from dray.cli.dashboard.core.page_locations import TABS, TEXT_PAGES, PageKind, PageLocation
 from dray.cli.dashboard.core.page_state import TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import Tone
-from dray.cli.tui.core.actions import cluster_changes, navigation
+from dray.cli.tui.core.actions import cluster_changes, log_pages, navigation
 from dray.cli.tui.core.effects import Effect
 from dray.cli.tui.core.state import Command, Prompt, SessionState
 from dray.model import Availability
@@ -460,11 +460,34 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
         Command(
             "since",
             "i",
-            "start at another time: 10m, 2026-01-31T15:04",
-            navigation.set_log_start_time,
+            "read the lines around a time: 10m, 2026-01-31T15:04",
+            log_pages.read_at_time,
             _LOG_PAGES,
-            "since",
-            "since",
+            "time",
+            "time",
+        ),
+        Command(
+            "search",
+            "ctrl+r",
+            "search all kept lines for a text, or for a /pattern/",
+            log_pages.search_kept_lines,
+            _LOG_PAGES,
+            "search",
+            "search",
+        ),
+        Command(
+            "around",
+            "a",
+            "read all lines around the one marked with >",
+            log_pages.read_around_line,
+            _LOG_PAGES,
+            "around",
+        ),
+        Command(
+            "older", "[", "read older lines", log_pages.make_turn_page_handler("before"), _LOG_PAGES
+        ),
+        Command(
+            "newer", "]", "read newer lines", log_pages.make_turn_page_handler("after"), _LOG_PAGES
         ),
         Command(
             "save",

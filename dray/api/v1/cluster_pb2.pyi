@@ -8052,8 +8052,17 @@ class StreamLogsResponse(_message.Message):
     LINES_FIELD_NUMBER: _builtins.int
     NOTICES_FIELD_NUMBER: _builtins.int
     IS_FILTERED_FIELD_NUMBER: _builtins.int
+    SUPPORTS_PAGES_FIELD_NUMBER: _builtins.int
+    OLDER_UNIX_NS_FIELD_NUMBER: _builtins.int
+    NEWER_UNIX_NS_FIELD_NUMBER: _builtins.int
     is_filtered: _builtins.bool
     """The query's `previous`, `revision` or `grep` is applied; in the first message only."""
+    supports_pages: _builtins.bool
+    """The leader knows the query's `page`, `search` and `with_matches`; in the first message only."""
+    older_unix_ns: _builtins.int
+    """After a page's last line: `lines_before` this time are the older page. 0: there is none."""
+    newer_unix_ns: _builtins.int
+    """After a page's last line: `lines_after` this time are the newer page. 0: there is none."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header; in the first message only.
@@ -8075,10 +8084,13 @@ class StreamLogsResponse(_message.Message):
         lines: _abc.Iterable[_stream_pb2.LogLine] | None = ...,
         notices: _abc.Iterable[_stream_pb2.LogNotice] | None = ...,
         is_filtered: _builtins.bool = ...,
+        supports_pages: _builtins.bool = ...,
+        older_unix_ns: _builtins.int = ...,
+        newer_unix_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_filtered", b"is_filtered", "lines", b"lines", "notices", b"notices"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_filtered", b"is_filtered", "lines", b"lines", "newer_unix_ns", b"newer_unix_ns", "notices", b"notices", "older_unix_ns", b"older_unix_ns", "supports_pages", b"supports_pages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

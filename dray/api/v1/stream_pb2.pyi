@@ -120,6 +120,9 @@ class LogQuery(_message.Message):
     KEPT_REVISIONS_FIELD_NUMBER: _builtins.int
     ATTEMPTS_FIELD_NUMBER: _builtins.int
     HIDES_SECRETS_FIELD_NUMBER: _builtins.int
+    SEARCH_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    WITH_MATCHES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project. Must be set."""
     tail: _builtins.int
@@ -150,6 +153,12 @@ class LogQuery(_message.Message):
     """Set by schedulers for nodes: the lines are quoted in a diagnosis or an alert, so the secrets and
     passwords of the services' tasks on that node are hidden.
     """
+    search: _builtins.str
+    """Only lines that contain this text in any letter case, at most 500 characters; in place of
+    `grep`. Empty: all.
+    """
+    with_matches: _builtins.bool
+    """Each line has the `matches` of `search` or `grep`."""
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of services; empty: all of the project."""
@@ -172,6 +181,12 @@ class LogQuery(_message.Message):
     def attempts(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogPosition]:
         """Set by schedulers for nodes: only these attempts, whose positions are ignored; empty: all."""
 
+    @_builtins.property
+    def page(self) -> Global___LogPage:
+        """Only the lines nearest to a time, of all containers together; in place of `tail`, `follow` and
+        `read_to`. Absent: all.
+        """
+
     def __init__(
         self,
         *,
@@ -191,10 +206,13 @@ class LogQuery(_message.Message):
         kept_revisions: _abc.Iterable[_builtins.int] | None = ...,
         attempts: _abc.Iterable[Global___LogPosition] | None = ...,
         hides_secrets: _builtins.bool = ...,
+        search: _builtins.str = ...,
+        page: Global___LogPage | None = ...,
+        with_matches: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "revision", b"revision", "since_unix_s", b"since_unix_s", "tail", b"tail", "until_unix_s", b"until_unix_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "page", b"page", "revision", b"revision", "since_unix_s", b"since_unix_s", "tail", b"tail", "until_unix_s", b"until_unix_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "attempts", b"attempts", "follow", b"follow", "grep", b"grep", "hides_secrets", b"hides_secrets", "kept_revisions", b"kept_revisions", "kept_since_unix_s", b"kept_since_unix_s", "previous", b"previous", "project", b"project", "read_to", b"read_to", "removed_since_unix_s", b"removed_since_unix_s", "revision", b"revision", "services", b"services", "since_unix_s", b"since_unix_s", "slots", b"slots", "tail", b"tail", "until_unix_s", b"until_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "attempts", b"attempts", "follow", b"follow", "grep", b"grep", "hides_secrets", b"hides_secrets", "kept_revisions", b"kept_revisions", "kept_since_unix_s", b"kept_since_unix_s", "page", b"page", "previous", b"previous", "project", b"project", "read_to", b"read_to", "removed_since_unix_s", b"removed_since_unix_s", "revision", b"revision", "search", b"search", "services", b"services", "since_unix_s", b"since_unix_s", "slots", b"slots", "tail", b"tail", "until_unix_s", b"until_unix_s", "with_matches", b"with_matches"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__revision: _TypeAlias = _typing.Literal["revision"]  # noqa: Y015
     _WhichOneofArgType__revision: _TypeAlias = _typing.Literal["_revision", b"_revision"]  # noqa: Y015
@@ -214,6 +232,64 @@ class LogQuery(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__until_unix_s) -> _WhichOneofReturnType__until_unix_s | None: ...
 
 Global___LogQuery: _TypeAlias = LogQuery  # noqa: Y015
+
+@_typing.final
+class LogPage(_message.Message):
+    """The log lines around a time. Each side ends early after 2 MiB, and has further lines if they
+    share the time of its farthest one. So pages that meet at a time neither lose nor repeat a line.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    AT_UNIX_NS_FIELD_NUMBER: _builtins.int
+    LINES_BEFORE_FIELD_NUMBER: _builtins.int
+    LINES_AFTER_FIELD_NUMBER: _builtins.int
+    at_unix_ns: _builtins.int
+    """The time, nanoseconds since 1970: that of a line, or an edge of another page. 0: the end."""
+    lines_before: _builtins.int
+    """The number of lines before the time, 0 to 5,000."""
+    lines_after: _builtins.int
+    """The number of lines at or after the time, 0 to 5,000."""
+    def __init__(
+        self,
+        *,
+        at_unix_ns: _builtins.int = ...,
+        lines_before: _builtins.int = ...,
+        lines_after: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_unix_ns", b"at_unix_ns", "lines_after", b"lines_after", "lines_before", b"lines_before"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogPage: _TypeAlias = LogPage  # noqa: Y015
+
+@_typing.final
+class LogMatch(_message.Message):
+    """A part of a log line that a search has found."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    start: _builtins.int
+    """The offset of the match's first byte in the line."""
+    end: _builtins.int
+    """The offset after the match's last byte."""
+    def __init__(
+        self,
+        *,
+        start: _builtins.int = ...,
+        end: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "start", b"start"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogMatch: _TypeAlias = LogMatch  # noqa: Y015
 
 @_typing.final
 class LogPosition(_message.Message):
@@ -266,6 +342,7 @@ class LogLine(_message.Message):
     STREAM_FIELD_NUMBER: _builtins.int
     LINE_FIELD_NUMBER: _builtins.int
     IS_PARTIAL_FIELD_NUMBER: _builtins.int
+    MATCHES_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task that wrote it."""
     attempt: _builtins.int
@@ -286,6 +363,10 @@ class LogLine(_message.Message):
     def slot(self) -> _state_pb2.SlotKey:
         """The task's slot."""
 
+    @_builtins.property
+    def matches(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogMatch]:
+        """With the query's `with_matches`: the line's first 100 matches, in order."""
+
     def __init__(
         self,
         *,
@@ -296,10 +377,11 @@ class LogLine(_message.Message):
         stream: Global___LogStream.ValueType = ...,
         line: _builtins.bytes = ...,
         is_partial: _builtins.bool = ...,
+        matches: _abc.Iterable[Global___LogMatch] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["slot", b"slot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "is_partial", b"is_partial", "line", b"line", "slot", b"slot", "stream", b"stream", "task_id", b"task_id", "unix_ns", b"unix_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "is_partial", b"is_partial", "line", b"line", "matches", b"matches", "slot", b"slot", "stream", b"stream", "task_id", b"task_id", "unix_ns", b"unix_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

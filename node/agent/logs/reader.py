@@ -17,11 +17,13 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.log_pages import create_windows
 from dray.daemon.log_search import LinePattern
 from dray.errors import DrayError, FailedPrecondition
 from dray.names import ClusterId, TaskId, job_of_run
 from dray.node.agent.logs.archive import LogArchive
 from dray.node.agent.logs.blocks import BLOCK_BYTES, BLOCK_LINES_MAX, join_lines
+from dray.node.agent.logs.pages import limit_times, read_after, read_before
 from dray.node.agent.logs.sources import (
     LogReaderCounts,
     LogSource,
@@ -39,7 +41,7 @@ from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import LogChunk, Runtime
 from dray.node.runtime.interface import LogQuery as ContainerLogs
 from dray.utils.timeouts import cancel_and_wait
-from dray.views import LogLine, LogNotice, LogQuery
+from dray.views import LogLine, LogNotice, LogPage, LogQuery
 
 TAIL_LINES_MAX: Final = 100_000  # lines of one container
 CONTAINERS_PER_QUERY_MAX: Final = 1_024  # existing containers of one query
@@ -107,6 +109,10 @@ class LogReader:
         if self._query.grep:
             self._pattern = await asyncio.to_thread(LinePattern, self._query.grep)
         sources = await self._list_sources()
+        if self._query.page is not None:
+            for item in await self._read_page(self._query.page, sources):
+                yield item
+            return
         with self._reader_holds:
             for source in sources:
                 if job_of_run(source.slot.service):
@@ -147,10 +153,12 @@ class LogReader:
             return []  # the archive does not need the engine
         for container in await self._runtime.list_containers(node.cluster_id, but=others):
             identity = container.identity
-            if identity is None or not container.started_unix_s:
+            # The engine may fail to describe a container while it starts or stops it, as in a
+            # crash loop on a busy node. Its times are then unknown, but it may have lines.
+            if identity is None or not (container.started_unix_s or container.damage):
                 continue
             task_id, state = identity.task_id, self._tasks.states.get(identity.task_id)
-            has_ended = container.exit_code is not None
+            has_ended = container.exit_code is not None and bool(container.started_unix_s)
             ended_unix_s = container.finished_unix_s if has_ended else math.inf
             if not node.is_assigned(task_id) and predates_project(
                 query, container.started_unix_s, ended_unix_s
@@ -166,18 +174,20 @@ class LogReader:
                 sources.append(source)
         return sources[:CONTAINERS_PER_QUERY_MAX]
 
-    async def _describe_missing_lines(self, sources: list[LogSource]) -> list[LogNotice]:
-        """Return notices for lost lines that the query would have covered; none for a tail."""
+    async def _describe_missing_lines(
+        self, sources: list[LogSource], from_ns: int = 0
+    ) -> list[LogNotice]:
+        """Return notices for lost lines from a time that the query covers; none for a tail."""
         query, node = self._query, self._node
         notices: list[LogNotice] = []
-        wants_all = query.tail is None or (bool(query.grep) and query.tail > 0)
+        wants_all = query.tail is None or (bool(query.grep or query.page) and query.tail > 0)
         wants_removed = not query.removed_since_unix_s and not query.attempts and query.tail != 0
         if wants_removed and (wants_all or not sources):
-            losses = node.archive.get_losses()
+            losses = {key: ns for key, ns in node.archive.get_losses().items() if ns >= from_ns}
             notices += describe_losses(query, losses, node.node_name, has_sources=bool(sources))
         for newest_first in group_by_slot(sources) if wants_all else ():
             for source in newest_first:
-                start_ns = max(self._since_ns or 0, self._get_read_position(source)[0])
+                start_ns = max(self._since_ns or 0, from_ns, self._get_read_position(source)[0])
                 if (end_ns := await self._find_gap_end(source)) > start_ns:
                     notices.append(describe_gap(source, end_ns))
                     break
@@ -192,6 +202,36 @@ class LogReader:
                 async for chunk in chunks:
                     return chunk.unix_ns
         return 0
+
+    # ---- pages -----------------------------------------------------------------------------------
+
+    async def _read_page(
+        self, page: LogPage, sources: list[LogSource]
+    ) -> list[LogLine | LogNotice]:
+        """Return this node's lines of a page, and on each side the nearest one beyond it."""
+        before, after = create_windows(page)
+        times = ContainerLogs(since_unix_ns=self._since_ns, until_unix_ns=self._until_ns)
+        notices: dict[str, LogNotice] = {}
+        # The nearest logs come first, so that the others need not be read.
+        by_end = sorted(sources, key=lambda source: source.ended_unix_s)
+        for window, read, ordered in (
+            (before, read_before, by_end[::-1]),
+            (after, read_after, by_end),
+        ):
+            for source in ordered if window.count else ():
+                try:
+                    within = limit_times(times, *source.span_unix_ns)
+                    await read(window, source, within, self._open_log)
+                except FailedPrecondition as error:
+                    notices[source.container_id] = _describe_unreadable(source, error)
+        items: list[LogLine | LogNotice] = [*notices.values(), *self._damage_notices.values()]
+        if page.at_unix_ns or before.next_line is None:  # the newest lines are polled
+            start_ns = before.next_line.unix_ns if before.next_line else 0
+            start_ns = start_ns if before.count else page.at_unix_ns
+            items += await self._describe_missing_lines(sources, start_ns)
+        for window in (before, after):
+            items += (*window.list_notices(), *window.list_lines(with_next=True))
+        return items
 
     # ---- existing lines --------------------------------------------------------------------------
 
@@ -230,8 +270,7 @@ class LogReader:
                     if (chunk := await anext(chunks, None)) is not None:
                         heapq.heappush(heads, (chunk.unix_ns, number, chunk, chunks))
                 except FailedPrecondition as error:
-                    text = f"lines of {source.name} are missing: {error}"
-                    yield LogNotice(source.task_id, message=text)
+                    yield _describe_unreadable(source, error)
 
     async def _share_tail(self, newest_first: list[LogSource], lines: int) -> list[LogSource]:
         """Return a slot's containers, and the archived logs that fill up its last lines."""
@@ -278,17 +317,10 @@ class LogReader:
             until_unix_ns=self._until_ns,
             tail_lines=None if at_ns else tail,
         )
-        query = _limit_to_span(query, source.span_unix_ns)
+        query = limit_times(query, *source.span_unix_ns)
         searched_ns = self._searched_ns_by_container.get(source.container_id, 0)
         if follow and searched_ns > at_ns:
             query = replace(query, since_unix_ns=searched_ns)
-        archive = self._node.archive
-        log = archive.get_log(*source.key)
-        if source.archived is None and log is not None and not log.gap_end_unix_ns:
-            source = replace(source, archived=log)  # it may be removed since it was listed
-            if query.tail_lines:
-                last = await archive.find_tail(log, query, self._pattern, query.tail_lines)
-                source = replace(source, tail=last)
         is_filtered = self._pattern or source.span_unix_ns[1]
         if is_filtered and query.tail_lines and source.archived is None:
             # The engine's tail would count all lines. Times take less memory than the matches.
@@ -306,13 +338,43 @@ class LogReader:
     def _open_log(
         self, source: LogSource, query: ContainerLogs
     ) -> contextlib.AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
-        if source.archived is not None:
-            read, hides = self._node.archive.read, self._query.hides_secrets
-            return contextlib.aclosing(
-                read(source.archived, query, self._pattern, source.tail, hides_secrets=hides)
-            )
-        if self._pattern is not None:
+        return contextlib.aclosing(self._read_log(source, query))
+
+    async def _read_log(self, source: LogSource, query: ContainerLogs) -> AsyncGenerator[LogChunk]:
+        """Yield the selected lines of a container, from wherever they are by now."""
+        archive, log = self._node.archive, source.archived
+        if log is None:
+            has_lines = False
+            async with self._open_container(source, query) as chunks:
+                async for chunk in chunks:
+                    has_lines = True
+                    yield chunk
+            # The engine has no lines of a container that was removed since it was listed. Its log
+            # was archived before that, so only a look afterwards is sure to find it.
+            if has_lines or (log := archive.get_log(*source.key)) is None:
+                return
+            if log.gap_end_unix_ns > (query.since_unix_ns or 0):
+                self._damage_notices[source.container_id] = describe_gap(
+                    source, log.gap_end_unix_ns
+                )
+        tail = source.tail
+        if tail is None and (lines := query.tail_lines or query.last_lines):
+            tail = await archive.find_tail(log, query, self._pattern, lines)
+        archived = archive.read(
+            log, query, self._pattern, tail, hides_secrets=self._query.hides_secrets
+        )
+        async with contextlib.aclosing(archived):
+            async for chunk in archived:
+                yield chunk
+
+    def _open_container(
+        self, source: LogSource, query: ContainerLogs
+    ) -> contextlib.AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
+        if self._pattern is not None:  # the engine would count all lines, not the matches
+            query = replace(query, last_lines=None)
             return contextlib.aclosing(self._search_container(source, query, self._pattern))
+        if query.last_lines and query.until_unix_ns is None:
+            query = replace(query, tail_lines=query.last_lines)
         return self._runtime.logs(source.container_id, query)
 
     async def _search_container(
@@ -427,15 +489,8 @@ class LogReader:
                 self._advance_position(source, chunk)
 
 
-def _limit_to_span(
-    query: ContainerLogs, span_unix_ns: tuple[int | None, int | None]
-) -> ContainerLogs:
-    since_unix_ns, until_unix_ns = span_unix_ns
-    return replace(
-        query,
-        since_unix_ns=max(filter(None, (query.since_unix_ns, since_unix_ns)), default=None),
-        until_unix_ns=min(filter(None, (query.until_unix_ns, until_unix_ns)), default=None),
-    )
+def _describe_unreadable(source: LogSource, error: FailedPrecondition) -> LogNotice:
+    return LogNotice(source.task_id, message=f"lines of {source.name} are missing: {error}")
 
 
 async def _read_batch(chunks: AsyncIterator[LogChunk], lines_max: int) -> list[LogChunk]:

@@ -65,6 +65,28 @@ def read_records(path: str, since_unix_ns: int, tail: int | None) -> Iterator[li
     return _parse_blocks(_read_blocks(path, since_unix_ns, tail), skips_intact=False)
 
 
+def find_start(path: str, until_unix_ns: int, count: int) -> int:
+    """Return a time after which a log has at least `count` records up to another; 0: its start.
+
+    It searches backwards, and parses one record of each block.
+    """
+    found: int | None = None  # until a block begins early enough
+    # The file is rotated away, or not readable from here.
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        for file in _open_files(path, stack):
+            for end in range(os.fstat(file.fileno()).st_size, 0, -BLOCK_BYTES):
+                start = max(0, end - BLOCK_BYTES)
+                rest = os.pread(file.fileno(), end - start, start).partition(b"\n")[2]
+                record = _parse_record(rest.partition(b"\n")[0])
+                if record is None or record.unix_ns > until_unix_ns:
+                    continue
+                # Most records of the first such block may be too late.
+                found = 0 if found is None else found + rest.count(b"\n" + _RECORD_START)
+                if found > count:
+                    return record.unix_ns - 1
+    return 0
+
+
 def _read_last_unix_ns(path: str) -> int:
     # The file is rotated away, or not readable from here.
     with contextlib.suppress(OSError), open(path, "rb") as file:

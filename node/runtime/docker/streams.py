@@ -29,7 +29,7 @@ from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
 from dray.node.runtime.docker.core.log_rotation import JSON_DRIVER
 from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineStream
-from dray.node.runtime.docker.log_files import LogExtent, read_records, scan_log
+from dray.node.runtime.docker.log_files import LogExtent, find_start, read_records, scan_log
 from dray.node.runtime.interface import ExecRequest, LogChunk, LogQuery, LogStream
 from dray.node.system.signals import wait_at_most
 from dray.utils.backoff import Backoff
@@ -61,6 +61,9 @@ async def open_logs(
         return
     is_json = inspected.get("HostConfig", {}).get("LogConfig", {}).get("Type") == JSON_DRIVER
     file = inspected.get("LogPath", "") if is_json else ""
+    if file and query.last_lines and query.until_unix_ns is not None:
+        start_ns = await asyncio.to_thread(find_start, file, query.until_unix_ns, query.last_lines)
+        query = replace(query, since_unix_ns=max(query.since_unix_ns or 0, start_ns) or None)
     extent = LogExtent()
     if file and not query.follow:
         extent = await asyncio.to_thread(scan_log, file, query.since_unix_ns or 0, query.tail_lines)

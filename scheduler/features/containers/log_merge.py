@@ -17,7 +17,8 @@ from typing import Any, Final
 
 from dray.cluster.relay_messages import OpenRelay
 from dray.convert import from_proto
-from dray.daemon.log_search import LinePattern
+from dray.daemon.log_pages import END_OF_TIME_NS, PAGE_LINES_MAX, LogWindow, create_windows
+from dray.daemon.log_search import LinePattern, build_text_pattern
 from dray.errors import DrayError, InvalidRequest, NotFound, NotLeader
 from dray.model import ServiceKey, ServiceRevision
 from dray.names import NodeId, is_run_of, job_of_run, run_name
@@ -31,7 +32,9 @@ from dray.utils.timeouts import cancel_and_wait
 from dray.views import (
     LogLine,
     LogLines,
+    LogMatch,
     LogNotice,
+    LogPage,
     LogPosition,
     LogPositions,
     LogQuery,
@@ -89,31 +92,37 @@ class LogMerger:
         query = from_proto(request.query, LogQuery, name="query")
         state = self._states.current()
         project = _validate_query(state, query)
-        if query.grep:
-            await asyncio.to_thread(LinePattern, query.grep)  # refuses a malformed one
+        grep = build_text_pattern(query.search) if query.search else query.grep
+        pattern = await asyncio.to_thread(LinePattern, grep) if grep else None  # or refuses it
         query = replace(
             query,
+            grep=grep,
+            search="",
             follow=query.follow and not query.previous,
             kept_since_unix_s=project.created_unix_s,
             kept_revisions=_list_kept_revisions(state.snapshot, query),
             attempts=(),
         )
-        yield StreamLogsResponse(header, is_filtered=query.has_filter)
+        yield StreamLogsResponse(header, is_filtered=query.has_filter, supports_pages=True)
         nodes = _select_nodes(state, query)
         if query.previous:
             query, nodes, notices = await self._select_previous(query, nodes)
             if notices:
                 yield StreamLogsResponse(notices=notices)
-        merge = (
-            self._follow_all_nodes(query, nodes)
-            if query.follow
-            else self._merge_lines(query, nodes)
-        )
+        if query.page is not None:
+            merge = self._read_page(query, query.page, nodes)
+        elif query.follow:
+            merge = self._follow_all_nodes(query, nodes)
+        else:
+            merge = self._merge_lines(query, nodes)
         is_explained = bool(nodes.with_tasks) or query.has_filter
         async with contextlib.aclosing(merge) as replies:
             async for reply in replies:
                 is_explained |= bool(reply.lines)
-                yield reply
+                if pattern and query.with_matches and reply.lines:
+                    yield await asyncio.to_thread(_mark_matches, reply, pattern)
+                else:
+                    yield reply
         if not is_explained:
             notice = self._explain_absence(query, nodes, _no_tasks_message(query))
             yield StreamLogsResponse(notices=(notice,))
@@ -130,7 +139,9 @@ class LogMerger:
         self, query: LogQuery, nodes: _QueriedNodes
     ) -> tuple[LogQuery, _QueriedNodes, tuple[LogNotice, ...]]:
         """Narrow a query to each slot's container that ended last, on whichever node."""
-        probe = replace(query, tail=1, grep="", since_unix_s=None, until_unix_s=None, read_to=())
+        probe = replace(
+            query, tail=1, grep="", since_unix_s=None, until_unix_s=None, read_to=(), page=None
+        )
         last_lines: list[tuple[LogLine, NodeId]] = []
         notices: list[LogNotice] = []
 
@@ -154,6 +165,39 @@ class LogMerger:
         attempts = tuple(LogPosition(line.task_id, line.attempt) for line, _ in newest)
         holders = _QueriedNodes(sorted({node_id for _, node_id in newest}), [])
         return replace(query, attempts=attempts), holders, tuple(notices)
+
+    async def _read_page(
+        self, query: LogQuery, page: LogPage, nodes: _QueriedNodes
+    ) -> AsyncGenerator[StreamLogsResponse]:
+        """Yield the lines of a page, then its edges."""
+        before, after = create_windows(page)
+        notices: list[LogNotice] = []
+        if not page.at_unix_ns and query.until_unix_s is None:
+            query = replace(query, tail=page.lines_before + 1)  # an older node would send all
+
+        async def collect(message: LogLines | LogNotice) -> None:
+            if isinstance(message, LogNotice):
+                notices.append(message)
+                return
+            for line in message.lines:
+                (before if line.unix_ns < before.at_unix_ns else after).add(line)
+
+        async with asyncio.TaskGroup() as group:
+            for node_id in (*nodes.with_tasks, *nodes.others):
+                group.create_task(self._read_node(node_id, query, nodes, collect))
+        notices += (*before.list_notices(), *after.list_notices())
+        for notice in dict.fromkeys(notices):
+            yield StreamLogsResponse(notices=(notice,))
+        batch: list[LogLine] = []
+        size_bytes = 0
+        for line in (*before.list_lines(), *after.list_lines()):
+            if size_bytes >= _BATCH_BYTES_MAX:
+                yield StreamLogsResponse(lines=tuple(batch))
+                batch, size_bytes = [], 0
+            batch.append(line)
+            size_bytes += len(line.line) + 64
+        older_ns, newer_ns = _find_edges(query, before, after)
+        yield StreamLogsResponse(lines=tuple(batch), older_unix_ns=older_ns, newer_unix_ns=newer_ns)
 
     async def _merge_lines(
         self, query: LogQuery, nodes: _QueriedNodes
@@ -331,6 +375,32 @@ class LogMerger:
         return record.name if record else node_id
 
 
+def _find_edges(query: LogQuery, before: LogWindow, after: LogWindow) -> tuple[int, int]:
+    """Return where the older and the newer page meet this one; 0: there is none.
+
+    An edge is next to the page's own lines, so that a line that is added beyond them is not lost.
+    """
+    at_ns, older_ns, newer_ns = before.at_unix_ns, 0, 0
+    if not before.count:
+        older_ns = at_ns if at_ns > int((query.since_unix_s or 0.0) * 1e9) else 0
+    elif before.next_line is not None:
+        older_ns = before.list_lines()[0].unix_ns
+    if not after.count:
+        until_ns = END_OF_TIME_NS - 1 if query.until_unix_s is None else query.until_unix_s * 1e9
+        newer_ns = at_ns if at_ns <= until_ns else 0
+    elif after.next_line is not None:
+        newer_ns = after.list_lines()[-1].unix_ns + 1
+    return older_ns, newer_ns
+
+
+def _mark_matches(reply: StreamLogsResponse, pattern: LinePattern) -> StreamLogsResponse:
+    lines = (
+        replace(line, matches=tuple(LogMatch(*span) for span in pattern.find_matches(line.line)))
+        for line in reply.lines
+    )
+    return replace(reply, lines=tuple(lines))
+
+
 async def _next_message(
     shared: asyncio.Queue[LogLines | LogNotice], reading: asyncio.Task[None]
 ) -> LogLines | LogNotice:
@@ -370,6 +440,10 @@ def _validate_query(state: ClusterState, query: LogQuery) -> ProjectRecord:
             f"a query may resume at most {RESUME_POSITIONS_MAX} attempts",
             context={"field": "query.read_to"},
         )
+    if query.search and query.grep:
+        raise InvalidRequest("a query takes a text or a pattern, not both")
+    if query.page is not None:
+        _validate_page(query, query.page)
     if query.slots and len(query.services) != 1:
         raise InvalidRequest("replica numbers need exactly one service")
     project = find_project(state.snapshot, query.project)
@@ -391,6 +465,16 @@ def _validate_query(state: ClusterState, query: LogQuery) -> ProjectRecord:
                 f"{name} has no revision {query.revision}", hint=f"see `dray history {name}`"
             )
     return project
+
+
+def _validate_page(query: LogQuery, page: LogPage) -> None:
+    counts, context = (page.lines_before, page.lines_after), {"field": "query.page"}
+    if min(counts) < 0 or not 0 < max(counts) <= PAGE_LINES_MAX:
+        raise InvalidRequest(f"a page has 1 to {PAGE_LINES_MAX} lines on a side", context=context)
+    if page.at_unix_ns < 0 or (page.lines_after and not page.at_unix_ns):
+        raise InvalidRequest("the page needs a time after 1970", context=context)
+    if query.follow or query.tail is not None or query.read_to:
+        raise InvalidRequest("a page takes none of tail, follow and read_to", context=context)
 
 
 def _list_kept_revisions(snapshot: Snapshot, query: LogQuery) -> tuple[int, ...]:

@@ -290,15 +290,6 @@ def toggle_timestamps(session: SessionState, _: str) -> None:
     page.set_filter(page.filter_text)
 
 
-def set_log_start_time(session: SessionState, text: str) -> None:
-    """Read logs from another time on."""
-    page = session.page
-    assert isinstance(page, TextPage)
-    page.log_start_text = text
-    page.clear()
-    page.reload_count += 1
-
-
 def search_text(session: SessionState, text: str) -> None:
     """Jump to the last match of a text."""
     page = session.page
@@ -319,7 +310,7 @@ def make_next_match_handler(step: int) -> Callable[[SessionState, str], None]:
 
     def act(session: SessionState, _: str) -> None:
         page = session.page
-        if isinstance(page, TextPage) and page.search_text:
+        if isinstance(page, TextPage) and (page.search_text or page.log_search):
             page.jump_to_match(step)
 
     return act

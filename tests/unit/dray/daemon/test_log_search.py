@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from dray.daemon.log_search import LinePattern
+from dray.daemon.log_search import LinePattern, build_text_pattern
 from dray.errors import InvalidRequest
 
 LINES = [b"", b"a b", b"b", b"ERROR a", b"\xff a\x00", "größe".encode(), b"", b"aa"]
@@ -31,3 +31,11 @@ def test_an_invalid_search_pattern_is_refused(pattern: str) -> None:
     """Malformed, unsupported, too long or too complex."""
     with pytest.raises(InvalidRequest, match="cannot search for this pattern"):
         LinePattern(pattern)
+
+
+@pytest.mark.parametrize("text", ["a.b", "[x", r"C:\End\E", "\\", "GRÖSSE (1)", r"\Q*"])
+def test_a_plain_text_matches_itself_in_any_letter_case(text: str) -> None:
+    """No character has a meaning, and the match is located in bytes."""
+    pattern, line = LinePattern(build_text_pattern(text)), f"é {text.swapcase()} z".encode()
+    assert pattern.find_lines(b"aXb\n" + line + b"\n") == [1]
+    assert pattern.find_matches(line) == [(3, len(line) - 2)]

@@ -13,13 +13,15 @@ import pytest
 
 from dray.clock import SystemClock
 from dray.convert import to_bytes
+from dray.daemon.log_pages import create_windows
 from dray.errors import Unavailable
 from dray.model import AttemptState, RestartPolicy, ServiceRevision, SlotKey
 from dray.node.agent.logs import archiver, blocks
 from dray.node.agent.logs.core import LogRetention
 from dray.node.agent.logs.reader import QUEUE_LINES_MAX, LogReader
+from dray.node.agent.logs.sources import LogSource
 from dray.node.runtime.interface import LogChunk, LogStream
-from dray.views import LogLine, LogLines, LogNotice, LogPosition, LogPositions, LogQuery
+from dray.views import LogLine, LogLines, LogNotice, LogPage, LogPosition, LogPositions, LogQuery
 from dray.views import LogStream as LineStream
 from tests.support.clusters.node_agent import IMAGE, Rig, a_task, an_entry, task_id
 from tests.support.deadlines import HANG_TIMEOUT_S
@@ -576,3 +578,82 @@ async def test_a_job_container_is_kept_while_its_output_is_being_read(
             rest = [await anext(items) for _ in range(count - 1)]
             assert rest[-1].line == b"%d" % (count - 1)
         await rig.gone()
+
+
+async def read_all_pages(rig: Talking, count: int, *, is_before: bool, **fields) -> list[bytes]:
+    """Page from one end to the other as the leader does; return the texts in time order."""
+    at_ns, texts = 0 if is_before else 1, []
+    while True:
+        page = LogPage(at_ns, count * is_before, count * (not is_before))
+        window = create_windows(page)[not is_before]
+        for line in await rig.read(LogQuery("shop", page=page, **fields)):
+            window.add(line)
+        lines = window.list_lines()
+        found = [line.line for line in lines]
+        texts = found + texts if is_before else texts + found
+        if window.next_line is None:
+            return texts
+        at_ns = lines[0].unix_ns if is_before else lines[-1].unix_ns + 1
+
+
+async def test_pages_neither_lose_nor_repeat_a_line(rig: Talking) -> None:
+    """With replaced containers, equal times within and across them, and lines out of order."""
+    async with rig.daemon():
+        for revision in (1, 2, 3):
+            log = rig.engine.containers[await rig.deploy(revision)].log
+            offsets = [*range(100), *[100] * 150, *(102 + (n ^ 1) for n in range(100))]
+            for number, offset in enumerate(offsets):
+                unix_ns = 1_700_000_000 * 10**9 + (offset + 50 * revision) * 10**6
+                log.append(LogChunk(LogStream.STDOUT, unix_ns, b"%d-%d" % (revision, number)))
+        for grep in ("", "7$"):
+            lines = await rig.read(LogQuery("shop", grep=grep))
+            lines.sort(key=lambda line: (line.unix_ns, line.task_id))
+            for is_before in (True, False):
+                paged = await read_all_pages(rig, 23, is_before=is_before, grep=grep)
+                assert paged == [line.line for line in lines]
+                assert len(paged) == (105 if grep else 1_050)
+
+
+async def test_a_page_reads_little_of_a_large_log(rig: Talking, monkeypatch) -> None:
+    """The newest lines, and those after a time."""
+    read, to_log_line = [], LogSource.to_log_line
+    monkeypatch.setattr(LogSource, "to_log_line", lambda *a: read.append(a) or to_log_line(*a))
+    async with rig.daemon():
+        await rig.deploy(1, *(b"%d" % number for number in range(900)))
+        assert await rig.texts(page=LogPage(0, 2)) == [b"897", b"898", b"899"]
+        assert await rig.texts(page=LogPage(1, 0, 2)) == [b"0", b"1", b"2"]
+    assert len(read) < 200
+
+
+@pytest.mark.parametrize("fields", [{}, {"tail": 5}, {"page": LogPage(0, 5)}], ids=str)
+async def test_a_container_that_is_removed_as_it_is_read_keeps_its_lines(
+    rig: Talking, monkeypatch, fields
+) -> None:
+    """It was listed, but the engine no longer has it when its log is opened."""
+    logs = FakeRuntime.logs
+
+    @contextlib.asynccontextmanager
+    async def replace_first(runtime, container_id, query):
+        monkeypatch.undo()
+        await rig.deploy(2)
+        async with logs(runtime, container_id, query) as chunks:
+            yield chunks
+
+    async with rig.daemon():
+        await rig.deploy(1, b"last words")
+        monkeypatch.setattr(FakeRuntime, "logs", replace_first)
+        assert await rig.texts(**fields) == [b"last words"]
+
+
+async def test_a_container_that_the_engine_only_lists_has_lines(rig: Talking, monkeypatch) -> None:
+    """A busy engine does not describe a container in time while it restarts it."""
+    list_containers = FakeRuntime.list_containers
+
+    async def list_without_times(*args, **kwargs):
+        found = await list_containers(*args, **kwargs)
+        return [replace(item, started_unix_s=0.0, damage="no response") for item in found]
+
+    async with rig.daemon():
+        await rig.deploy(1, b"panic")
+        monkeypatch.setattr(FakeRuntime, "list_containers", list_without_times)
+        assert await rig.texts(tail=5) == [b"panic"]

@@ -108,3 +108,16 @@ async def test_a_container_that_is_being_removed_has_no_lines(engine: Engine) ->
     """An error would be reported as the loss of its node."""
     engine.status = 409
     assert await engine.read(b'{"message": "marked for removal"}', follow=True) == []
+
+
+@pytest.mark.usefixtures("engine")
+def test_the_start_of_a_page_is_found_near_its_end(tmp_path: Path) -> None:
+    """So the engine need not send all earlier lines; also across rotated files."""
+    path = tmp_path / "log"
+    path.write_bytes(records(*range(100, 200)))
+    path.with_suffix(".1").write_bytes(records(*range(1, 100)))
+    for until in (199, 150, 105, 60):
+        start = log_files.find_start(str(path), NS + until, 20) - NS
+        assert until - 70 < start <= until - 20
+    assert log_files.find_start(str(path), NS + 15, 20) == 0
+    assert log_files.find_start(str(tmp_path / "gone"), NS, 20) == 0
