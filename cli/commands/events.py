@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 EXAMPLES = {
     "dray events --warnings --since 1h": "show what went wrong in the last hour",
+    "dray events --since 9h --until 8h": "show what happened in one hour of last night",
     "dray events -p shop --follow": "follow the events of shop",
 }
 
@@ -52,6 +53,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="since this time: 10m (ago), 2026-01-31T15:04, or a Unix time (default: any)",
     )
     parser.add_argument(
+        "--until",
+        type=parse_past_time,
+        metavar="TIME",
+        help="up to this time, written like --since (default: now)",
+    )
+    parser.add_argument(
         "--tail",
         type=int,
         default=50,
@@ -74,6 +81,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     named_files = args.files or []
     args.files = [path for path in named_files if path is not None]
     is_followed = None in named_files  # -f without a file
+    if is_followed and args.until is not None:
+        raise UsageError("--until lists past events, so it cannot be combined with --follow")
     if args.service:
         name = parse_target(args.service, args, context, has_slot=False)
         project, args.service = name.project, name.service
@@ -86,6 +95,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             node=args.node,
             level_min=EventLevel.WARNING if args.warnings else EventLevel.INFO,
             since_unix_s=args.since,
+            until_unix_s=args.until,
             items_max=args.tail,
         )
     )

@@ -863,6 +863,7 @@ class Client(
         kinds: Sequence[EventKind] = (),
         level_min: EventLevel | None = None,
         since_unix_s: float | None = None,
+        until_unix_s: float | None = None,
         items_max: int = PAGE_ITEMS_MAX,
     ) -> views.ListEventsResponse:
         """Return the newest events that match, newest first, at most one page of them.
@@ -874,6 +875,7 @@ class Client(
             kinds: Only events of these kinds.
             level_min: No less serious than this; None: any.
             since_unix_s: No older than this.
+            until_unix_s: No newer than this.
             items_max: The maximum number of events.
         """
         request = cluster_pb2.ListEventsRequest(
@@ -883,6 +885,7 @@ class Client(
             node=node,
             kinds=[state_pb2.EventKind.ValueType(kind.value) for kind in kinds],
             since_unix_s=since_unix_s,
+            until_unix_s=until_unix_s,
         )
         if level_min is not None:
             request.level_min = state_pb2.EventLevel.ValueType(level_min.value)

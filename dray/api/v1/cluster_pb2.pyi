@@ -7705,6 +7705,7 @@ class ListEventsRequest(_message.Message):
     KINDS_FIELD_NUMBER: _builtins.int
     LEVEL_MIN_FIELD_NUMBER: _builtins.int
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
+    UNTIL_UNIX_S_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Only events about this project and what belongs to it; empty: about all."""
     service: _builtins.str
@@ -7715,6 +7716,8 @@ class ListEventsRequest(_message.Message):
     """At least this grave. Absent: INFO."""
     since_unix_s: _builtins.float
     """Only events at or after this time. Absent: no bound."""
+    until_unix_s: _builtins.float
+    """Only events at or before this time. Absent: no bound."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -7738,14 +7741,20 @@ class ListEventsRequest(_message.Message):
         kinds: _abc.Iterable[_state_pb2.EventKind.ValueType] | None = ...,
         level_min: _state_pb2.EventLevel.ValueType = ...,
         since_unix_s: _builtins.float | None = ...,
+        until_unix_s: _builtins.float | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_since_unix_s", b"_since_unix_s", "header", b"header", "page", b"page", "since_unix_s", b"since_unix_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_since_unix_s", b"_since_unix_s", "_until_unix_s", b"_until_unix_s", "header", b"header", "page", b"page", "since_unix_s", b"since_unix_s", "until_unix_s", b"until_unix_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_since_unix_s", b"_since_unix_s", "header", b"header", "kinds", b"kinds", "level_min", b"level_min", "node", b"node", "page", b"page", "project", b"project", "service", b"service", "since_unix_s", b"since_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_since_unix_s", b"_since_unix_s", "_until_unix_s", b"_until_unix_s", "header", b"header", "kinds", b"kinds", "level_min", b"level_min", "node", b"node", "page", b"page", "project", b"project", "service", b"service", "since_unix_s", b"since_unix_s", "until_unix_s", b"until_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__since_unix_s: _TypeAlias = _typing.Literal["since_unix_s"]  # noqa: Y015
     _WhichOneofArgType__since_unix_s: _TypeAlias = _typing.Literal["_since_unix_s", b"_since_unix_s"]  # noqa: Y015
+    _WhichOneofReturnType__until_unix_s: _TypeAlias = _typing.Literal["until_unix_s"]  # noqa: Y015
+    _WhichOneofArgType__until_unix_s: _TypeAlias = _typing.Literal["_until_unix_s", b"_until_unix_s"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__since_unix_s) -> _WhichOneofReturnType__since_unix_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__until_unix_s) -> _WhichOneofReturnType__until_unix_s | None: ...
 
 Global___ListEventsRequest: _TypeAlias = ListEventsRequest  # noqa: Y015
 

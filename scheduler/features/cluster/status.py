@@ -20,11 +20,11 @@ from dray.scheduler.application.rpc import CURRENT_CALL, Rpc
 from dray.scheduler.features.cluster.core.problems import describe_skipped
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.etcd_servers import etcd_statuses
-from dray.scheduler.state.core.ingress.status import certificate_warnings
+from dray.scheduler.state.core.ingress.status import certificate_warnings, format_time
 from dray.scheduler.state.core.interfaces import LeaderInfo
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.state.environment import HandlerResult
-from dray.scheduler.store.core.events import events_newest_first
+from dray.scheduler.store.core.events import events_newest_first, find_complete_since
 from dray.scheduler.store.interface import StoreStatus
 from dray.views import (
     GetClusterInfoResponse,
@@ -136,9 +136,20 @@ class StatusHandlers(Handlers):
         page = self._app.paginator.paginate(
             request, lambda state: list(_matching_events(state, request))
         )
-        return HandlerResult(
-            ListEventsResponse(events=page.items, next_page_token=page.next_token), page.state
-        )
+        reply = ListEventsResponse(events=page.items, next_page_token=page.next_token)
+        return HandlerResult(reply, page.state, _warn_of_dropped_events(page.state, request))
+
+
+def _warn_of_dropped_events(
+    state: ClusterState, request: cluster_pb2.ListEventsRequest
+) -> tuple[str, ...]:
+    """Keep a past range without events from looking like a quiet one."""
+    if not request.HasField("until_unix_s"):
+        return ()
+    since_unix_s = find_complete_since(events_newest_first(state.snapshot.events))
+    if request.since_unix_s >= since_unix_s:
+        return ()
+    return (f"not all events from before {format_time(since_unix_s)} are still kept",)
 
 
 def _leader_status(leader: LeaderInfo | None) -> LeaderStatus | None:
@@ -189,6 +200,7 @@ def _matching_events(
             (not kinds or event.kind in kinds)
             and event.level.value >= level_min.value
             and (not request.HasField("since_unix_s") or event.unix_s >= request.since_unix_s)
+            and (not request.HasField("until_unix_s") or event.unix_s <= request.until_unix_s)
             and (subjects is None or subjects(event.subject))
             and (tenant is None or tenant.has_event(event.kind, event.subject))
         )
