@@ -39,7 +39,7 @@ class SyncsView:
                     sync.commit[:8],
                     format_age(sync.deployed_unix_s, self.now_s),
                     format_state(sync),
-                    "; ".join((*sync.problems, *sync.drift)),
+                    "; ".join((*sync.problems, *sync.drift, *sync.urls)),
                 )
                 for sync in self.syncs
             ),
@@ -59,6 +59,11 @@ class SyncsView:
                 "profiles": list(sync.spec.profiles),
                 "interval_s": sync.spec.interval_s,
                 "remove_orphans": sync.spec.remove_orphans,
+                "previews": list(sync.spec.previews),
+                "preview_env_files": list(sync.spec.preview_env_files),
+                "previews_max": sync.spec.previews_max,
+                "preview_of": sync.preview_of,
+                "urls": list(sync.urls),
                 "user": sync.user,
                 "webhook_url": sync.webhook_url,
                 "state": enum_name(sync.state),

@@ -272,6 +272,9 @@ class LoadSession:
         file_format: str = "",
     ) -> bool:
         """Add the variables of an env file, or record a problem; return whether it was read."""
+        own_paths = self.request.env_files or ()
+        if self.request.preview_seed and path not in own_paths and "label_file" not in where:
+            return all(self.load_env_file(own, variables, lookup, mark, where) for own in own_paths)
         parse = _ENV_PARSERS_BY_FORMAT.get(file_format)
         if parse is None:
             message = f"{file_format!r} is not an env file format"

@@ -100,6 +100,8 @@ class LoadRequest:
             names the project, so `current` stays one project while its target changes.
         is_partial: Only `services` and their dependencies are used; others may lack env files.
         reads_env_files: Whether the `env_file` of a service is added to its `environment`.
+        preview_seed: If set, `env_files` stand in for every other env file, and a secret that no
+            variable gives gets a value derived from this.
     """
 
     files: tuple[str, ...]
@@ -117,6 +119,7 @@ class LoadRequest:
     directory_link: str = ""
     is_partial: bool = False
     reads_env_files: bool = True
+    preview_seed: bytes = field(default=b"", repr=False)
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -24,7 +24,8 @@ class RelayHandlers(Handlers):
     """Handlers of streaming RPCs that a node serves."""
 
     def _find_tenant(self, request: Any) -> User | None:
-        return find_tenant(self._states.current().snapshot, parse_user_name(request.header.caller))
+        user, project = parse_user_name(request.header.caller), getattr(request, "project", "")
+        return find_tenant(self._states.current().snapshot, user, project)
 
     async def _query_node[V](
         self, node: str, relay_request: OpenRelay, kind: type[V]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import re
 from collections.abc import Collection, Mapping
 from typing import Any, Final
@@ -51,6 +52,9 @@ def read_configs_and_secrets(
     for section in ("configs", "secrets"):
         for name, entry in (config.get(section) or {}).items():
             path: KeyPath = (section, name)
+            if section == "secrets" and _needs_stand_in(session, path, entry):
+                contents[path] = _replace_with_stand_in(session, name, entry)
+                continue
             content = _read_content(session, path, entry)
             if _needs_resolver(section, entry, content):
                 if path in inactive:
@@ -65,6 +69,19 @@ def read_configs_and_secrets(
             if content is not None:
                 contents[path] = content
     return contents
+
+
+def _needs_stand_in(session: LoadSession, path: KeyPath, entry: MarkedDict) -> bool:
+    """Return whether a preview's secret would be production's, or would have no value."""
+    is_from_variable = "environment" in entry and session.contents_from_variables.get(path)
+    return bool(session.request.preview_seed) and not (is_from_variable or entry.get("content"))
+
+
+def _replace_with_stand_in(session: LoadSession, name: str, entry: MarkedDict) -> bytes:
+    """Detach a secret from its source, and return a value that stays for the preview's life."""
+    for key in ("file", "external", "driver", "driver_opts", "x-dray"):
+        entry.pop(key, None)
+    return hmac.digest(session.request.preview_seed, name.encode(), "sha256")[:16].hex().encode()
 
 
 def _read_content(session: LoadSession, path: KeyPath, entry: MarkedDict) -> bytes | None:

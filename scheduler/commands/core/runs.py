@@ -124,7 +124,7 @@ def _choose_record(
     if run := (deployed or record).spec.dray.run:
         raise InvalidRequest(f"{job.service} is itself a run", hint=f"run {run.job}")
     spec, confinement = apply_run_options(record.spec, options), record.confinement
-    if tenant := find_tenant(snapshot, call.user):
+    if tenant := find_tenant(snapshot, call.user, job.project):
         TenantPolicy(snapshot, tenant, job.project, call.revisions_in_use).check_service(
             spec, "run"
         )

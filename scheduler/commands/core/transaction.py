@@ -188,7 +188,7 @@ class _ProjectWrite:
         self._snapshot = snapshot
         self._project = project
         self._write_context = call
-        self._tenant = find_tenant(snapshot, call.user)
+        self._tenant = find_tenant(snapshot, call.user, project)
         self._project_tenants = list_tenants(snapshot, project)
         self._stored_project = snapshot.projects.get(project)
         self._project_revision = snapshot.mod_revisions.get(project_key(project), StoreRevision(0))

@@ -119,7 +119,7 @@ class AlertService(Handlers):
 
         def is_wanted(problem: Problem) -> bool:
             is_visible = tenant is None or tenant.has_project(problem.project)
-            return is_visible and project in ("", problem.project)
+            return is_visible and state.snapshot.is_in_scope(problem.project, project)
 
         if self._loop is not None and state.leader_state is not None:
             diagnosis = await self._loop.diagnose(state, etcd, is_wanted, is_fresh=is_fresh)

@@ -139,7 +139,8 @@ class ProblemLoop:
         symptoms[:0] = self.alerts.list_symptoms(state.snapshot)
         self._symptoms = self.alerts.symptoms = symptoms
         now_s = self._environment.clock.monotonic_s()
-        log = self._tracker.advance(self.log, symptoms, now_s, state.now_unix_s)
+        alarming = [one for one in symptoms if not state.snapshot.is_preview(one.problem.project)]
+        log = self._tracker.advance(self.log, alarming, now_s, state.now_unix_s)
         self.log = self.alerts.dispatch(self.log, log, state, self._tracker.next_opening_s, group)
 
     def _list_symptoms(self, state: ClusterState) -> list[Symptom]:

@@ -107,7 +107,8 @@ class RiskHandlers(Handlers):
         tenant = find_tenant_scope(state.snapshot, request.header.caller)
 
         def is_wanted(project: str) -> bool:
-            return request.project in ("", project) and (not tenant or tenant.has_project(project))
+            is_visible = not tenant or tenant.has_project(project)
+            return is_visible and state.snapshot.is_in_scope(project, request.project)
 
         risks, age_s, project_nodes = None, 0.0, []
         if not request.is_quick or state.task_index.task_count <= QUICK_TASKS_MAX:

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
+
+PREVIEW_LABEL: Final = ("dray.preview", "true")
+"""Marks the project that a preview has deployed; an older leader lets users take over its name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,11 +17,13 @@ class PreviewOrigin:
         parent: The project of the sync that created it.
         label: The branch's name as a DNS label.
         is_removing: Nothing is deployed any more; the record is deleted after all else.
+        hosts: The host names that it has had, whose certificates go with it; at most 100.
     """
 
     parent: str
     label: str
     is_removing: bool = False
+    hosts: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,6 +30,7 @@ from dray.names import NodeId, SchedulerId
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.dns_records import DnsZoneRecord, DnsZoneStatus
 from dray.scheduler.store.core.kept_records import KeptTask, ReplacedSlots
+from dray.scheduler.store.core.preview_records import PREVIEW_LABEL
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
     CronVerdict,
@@ -224,6 +225,18 @@ class Snapshot:
     entry: EntrySettings | None = None
     entry_decision: EntryDecision | None = None
     releases: Mapping[tuple[str, int], ReleaseRecord] = field(default_factory=dict)
+
+    def is_preview(self, project: str) -> bool:
+        """Return whether a project is a sync's preview, or its name is reserved for one."""
+        sync = self.syncs.get(project)
+        if sync is None or sync.preview is None:
+            return False
+        record = self.projects.get(project)
+        return record is None or PREVIEW_LABEL in record.spec.labels
+
+    def is_in_scope(self, project: str, named: str) -> bool:
+        """Return whether a report on `named` covers a project; one on all ("") omits previews."""
+        return project == named if named else not self.is_preview(project)
 
     def list_uncreated_slots(self, record: ServiceRecord) -> list[int]:
         """Return the slots of a stopped service that are to have a container, and have none."""

@@ -2194,22 +2194,28 @@ class PreviewOrigin(_message.Message):
     PARENT_FIELD_NUMBER: _builtins.int
     LABEL_FIELD_NUMBER: _builtins.int
     IS_REMOVING_FIELD_NUMBER: _builtins.int
+    HOSTS_FIELD_NUMBER: _builtins.int
     parent: _builtins.str
     """The project of the sync that created it."""
     label: _builtins.str
     """The branch's name as a DNS label."""
     is_removing: _builtins.bool
     """Nothing is deployed any more; the record is deleted after all else."""
+    @_builtins.property
+    def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The host names that it has had, whose certificates go with it; at most 100."""
+
     def __init__(
         self,
         *,
         parent: _builtins.str = ...,
         label: _builtins.str = ...,
         is_removing: _builtins.bool = ...,
+        hosts: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_removing", b"is_removing", "label", b"label", "parent", b"parent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts", "is_removing", b"is_removing", "label", b"label", "parent", b"parent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

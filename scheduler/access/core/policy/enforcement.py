@@ -34,6 +34,8 @@ from dray.views import Role, User
 _SECTIONS: Final = ("networks", "volumes", "configs", "secrets")
 _CONTENT_SECTIONS: Final = {ContentKind.CONFIG: "configs", ContentKind.SECRET: "secrets"}
 
+_PREVIEW_TENANT: Final = "(preview)"  # no user can have this name
+
 _RevisionsInUse: TypeAlias = Callable[[ServiceKey], Collection[int]]
 
 # An error travels in gRPC metadata; see `dray.convert.errors`.
@@ -43,8 +45,11 @@ _TEXT_LENGTH_MAX: Final = 300
 _PATHS_PER_ITEM_MAX: Final = 8
 
 
-def find_tenant(snapshot: Snapshot, name: str) -> User | None:
+def find_tenant(snapshot: Snapshot, name: str, project: str = "") -> User | None:
     """Return the calling user if it is a tenant; an empty name means that no user calls.
+
+    Args:
+        project: The project that it changes. In a preview, every caller is a tenant.
 
     Raises:
         PermissionDenied: The user was removed during the call, so its role is unknown.
@@ -52,7 +57,14 @@ def find_tenant(snapshot: Snapshot, name: str) -> User | None:
     user = snapshot.users.get(name)
     if user is None and name and snapshot.users:
         raise PermissionDenied(f"the user {name} was removed from the cluster")
-    return user if user is not None and user.role is Role.TENANT else None
+    tenant = user if user is not None and user.role is Role.TENANT else None
+    return build_preview_tenant(project, tenant) if snapshot.is_preview(project) else tenant
+
+
+def build_preview_tenant(project: str, caller: User | None = None) -> User:
+    """Return a tenant with one preview and no allowance; a calling tenant's maximums stay."""
+    limits = caller.max_limits if caller else None
+    return User(_PREVIEW_TENANT, Role.TENANT, projects=(project,), max_limits=limits)
 
 
 def check_tenant_volume(snapshot: Snapshot, user: str, project: str, volume: str) -> None:
@@ -275,6 +287,12 @@ def refuse_unmet_needs(tenant: User, needs: Iterable[Need], action: str) -> None
             lines += f"\n  and {len(paths_by_item) - count} more"
             break
         lines, flags = lines + line, flags + flag
+    if tenant.name == _PREVIEW_TENANT:
+        raise PermissionDenied(
+            f"a preview may not {action}:{lines}",
+            hint="give such services a profile that only production's env file activates",
+            context={"field": _escape(unmet[0].path)},
+        )
     raise PermissionDenied(
         f"the tenant {tenant.name} may not {action}:{lines}",
         hint=f"an admin can allow it: `dray user set {tenant.name}{flags}`"

@@ -18,6 +18,7 @@ from dray.compose.schema.xdray_keys import LIST_LENGTH_MAX
 from dray.errors import ResourceExhausted
 from dray.model import IngressRoute, ProjectSpec, ServiceSpec
 from dray.scheduler.access.core.permissions import matches_project_patterns, may_change, may_see
+from dray.scheduler.access.core.policy.enforcement import build_preview_tenant
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import has_placeholders, swarm_service_name
 from dray.views import Role, User
@@ -119,7 +120,8 @@ def _convert_template_to_pattern(project: str, template: str) -> str:
 class ClaimIndex:
     """The stored claims of all projects."""
 
-    def __init__(self, snapshot: Snapshot) -> None:
+    def __init__(self, snapshot: Snapshot, writer: str) -> None:
+        """Index them for the project `writer`. A preview's host names hold only among previews."""
         self._projects = snapshot.projects
         self._pins = snapshot.volume_pins
         self._claims: defaultdict[tuple[ClaimKind, str], list[Claim]] = defaultdict(list)
@@ -128,12 +130,15 @@ class ClaimIndex:
         self._declared: dict[tuple[str, ClaimKind, str, bool], list[Claim]] = {}
         self._find_owner = cache(self._choose_owner)
         self._comparisons = 0
+        is_for_preview = snapshot.is_preview(writer)
         self._lenders = {
             (project, borrowed.kind, borrowed.name): borrowed.owner
             for project, record in snapshot.projects.items()
             for borrowed in record.borrowed
         }
         for claim in _list_stored_claims(snapshot):
+            if claim.route and snapshot.is_preview(claim.project) and not is_for_preview:
+                continue
             self._claims[claim.kind, claim.name].append(claim)
             if claim.key:
                 key = (claim.project, claim.kind, claim.name, claim.is_external)
@@ -257,13 +262,17 @@ class WriterRights:
     def __init__(self, snapshot: Snapshot, project: str, user: str) -> None:
         """An empty `user` is any caller of a cluster without a CA; an unknown one was removed."""
         self._user = snapshot.users.get(user) or User(user, Role.DEPLOYER if user else Role.ADMIN)
+        users = list(snapshot.users.values())
+        if snapshot.is_preview(project):
+            self._user = build_preview_tenant(project)
+            users.append(self._user)
         self.project = project
         self.is_tenant = self._user.role is Role.TENANT
         self.is_node_login = bool(self._user.node_id)
         # A node's login is no team: an import must not change what others may deploy.
         self.scoped_users = [
             other
-            for other in snapshot.users.values()
+            for other in users
             if other.role.is_project_scoped and (not other.node_id or other is self._user)
         ]
 

@@ -43,7 +43,7 @@ class NameOwnership:
 
     @cached_property
     def _index(self) -> ClaimIndex:
-        return ClaimIndex(self._snapshot)
+        return ClaimIndex(self._snapshot, self._project)
 
     def check_claims(self, claims: Iterable[Claim]) -> None:
         """Refuse names that the project may not use.

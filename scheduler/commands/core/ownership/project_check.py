@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from dray.cluster.ingress import PROXY_PORTS, with_ports_of_proxy
 from dray.cluster.ports import DAEMON_PORTS
-from dray.errors import PermissionDenied
+from dray.errors import AlreadyExists, PermissionDenied
 from dray.model import MountKind, PortProtocol, ProjectSpec, PublishedPort, PublishMode, ServiceSpec
 from dray.scheduler.commands.core.ownership.auth_services import check_auth_services
 from dray.scheduler.commands.core.ownership.claims import (
@@ -28,6 +28,7 @@ from dray.scheduler.commands.core.ownership.claims import (
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.core.ownership.routes import identify_route
 from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.store.core.preview_records import PREVIEW_LABEL
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
@@ -58,6 +59,11 @@ def check_ownership(
         DrayError: With the path of the entry in `context["field"]`.
     """
     project = record.spec.name
+    if snapshot.is_preview(project) and PREVIEW_LABEL not in record.spec.labels:
+        raise AlreadyExists(
+            f"project {project} is a preview, which is deleted with its branch",
+            hint="push to that branch, or use another project name",
+        )
     stored = snapshot.projects.get(project) or ProjectRecord(ProjectSpec(project))
     before = [service.spec for service in services_of(snapshot, project).values()]
     old_claims, claims = _list_claims(stored.spec, before), _list_claims(record.spec, services)

@@ -120,7 +120,7 @@ class BundleHandlers(Handlers):
             bundle,
             has_directories=True,
             stored_volumes=frozenset(p.volume for p in pins if may_be_directory_volume(p.volume)),
-            is_tenant=find_tenant(snapshot, parse_user_name(caller)) is not None,
+            is_tenant=bool(find_tenant(snapshot, parse_user_name(caller), bundle.project_name)),
         )
         loaded = await self._loader.load(bundle, caller, get_deployed)
         submission = dataclasses.replace(loaded.submission, read=loaded.submission.read and read)

@@ -64,7 +64,7 @@ class ImageStep:
         self._images = open_node_images(calls, self._name, request.registry_credentials)
         self._stored = {name: old.spec for name, old in services_of(snapshot, self._name).items()}
         self._nodes: Sequence[Node] = ()
-        self._tenant, self._own_node = find_tenant(snapshot, self._user), ""
+        self._tenant, self._own_node = find_tenant(snapshot, self._user, self._name), ""
         self._findings = Findings({}, has_all_nodes=False)
         self._is_hasty = False
         self._choice: ImageChoice | None = None

@@ -74,7 +74,7 @@ class PullHandlers(Handlers):
         images = open_node_images(calls, project, request.registry_credentials)
         nodes = (await calls.list_nodes()).nodes
         tasks = (await calls.list_tasks(project)).tasks if project in snapshot.projects else ()
-        sees_nodes = find_tenant(snapshot, parse_user_name(request.header.caller)) is None
+        sees_nodes = find_tenant(snapshot, parse_user_name(request.header.caller), project) is None
         own_node = find_own_node(nodes, options.host) if sees_nodes else ""
         findings = start_findings(nodes, (own_node, *(task.node_name for task in tasks)))
         comparison = TagComparison(snapshot, project, options, tasks, own_node)

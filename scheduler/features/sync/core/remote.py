@@ -71,16 +71,17 @@ def parse_remote(url: str) -> Remote:
 def check_sync(spec: SyncSpec, credentials: SyncCredentials) -> None:
     """Raise InvalidRequest unless a sync is well-formed."""
     _check_credentials(parse_remote(spec.url).transport, credentials)
-    if max(map(len, (spec.files, spec.env_files, spec.profiles))) > _LIST_ITEMS_MAX:
+    lists = (spec.files, spec.env_files, spec.profiles, spec.previews, spec.preview_env_files)
+    if max(map(len, lists)) > _LIST_ITEMS_MAX:
         raise InvalidRequest(f"a sync has at most {_LIST_ITEMS_MAX} files, env files and profiles")
-    for text in (spec.branch, *spec.files, *spec.env_files, *spec.profiles):
+    for text in (spec.branch, *(item for items in lists for item in items)):
         if not 0 < len(text.encode()) <= _TEXT_CHARACTERS_MAX or not text.isprintable():
             raise InvalidRequest(
                 f"a branch, path or profile must have 1 to {_TEXT_CHARACTERS_MAX} printable bytes"
             )
     if not re.fullmatch(r"\w[\w.+@#/-]*", spec.branch) or ".." in spec.branch:
         raise InvalidRequest(f"{spec.branch!r} is not a valid branch name")
-    for path in (*spec.files, *spec.env_files):
+    for path in (*spec.files, *spec.env_files, *spec.preview_env_files):
         if posixpath.normpath(path).partition("/")[0] in ("", ".", ".."):
             raise InvalidRequest(
                 f"{path} is not a file in the repository", hint="write it relative to the root"

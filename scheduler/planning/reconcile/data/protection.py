@@ -65,9 +65,11 @@ def get_own_defaults(snapshot: Snapshot, project: str) -> ProtectionDefaults:
 
 
 def resolve_defaults(snapshot: Snapshot, project: str) -> ProtectionDefaults:
-    """Return a project's defaults, with those that it inherits."""
+    """Return a project's defaults, with those that it inherits; a preview inherits none."""
     if snapshot.protection is None:
         return _NO_DEFAULTS
+    if snapshot.is_preview(project):
+        return get_own_defaults(snapshot, project)
     return overlay_defaults(get_own_defaults(snapshot, ""), get_own_defaults(snapshot, project))
 
 

@@ -124,17 +124,24 @@ def _find_closed_predecessor(snapshot: Snapshot, key: ServiceKey) -> ServiceSpec
 
 
 def _iter_service_routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, IngressRoute]]:
-    """Yield all routes. The dashboard's hides a stored one that has its host name."""
+    """Yield all routes. The dashboard's hides a stored one that has its host name.
+
+    Likewise, any other project's route hides a preview's.
+    """
     web = find_enabled_web(snapshot)
     if web is not None:
         yield (
             WEB_SERVICE,
             IngressRoute(web.host, 0, body_bytes_max=_WEB_BODY_BYTES_MAX, allow=web.allow),
         )
-    for key in sorted(key for key, record in snapshot.services.items() if record.spec.dray.ingress):
-        for route in list_routes(snapshot, key):
-            if web is None or web.host not in route.hosts:
-                yield key, route
+    keys = sorted(key for key, record in snapshot.services.items() if record.spec.dray.ingress)
+    routes = [(key, route) for key in keys for route in list_routes(snapshot, key)]
+    previews = {key for key in keys if snapshot.is_preview(key.project)}
+    taken = {host for key, route in routes if key not in previews for host in route.hosts}
+    for key, route in routes:
+        is_hidden = key in previews and not taken.isdisjoint(route.hosts)
+        if not is_hidden and (web is None or web.host not in route.hosts):
+            yield key, route
 
 
 def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
