@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -36,7 +37,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import acme_settings, route_statuses
 from dray.scheduler.state.core.ingress.status import certificate_statuses
-from dray.scheduler.state.core.route_failures import list_route_symptoms
+from dray.scheduler.state.core.route_failures import judge_routes, list_route_symptoms
 from dray.scheduler.state.core.symptoms import Checks
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import IngressKey
@@ -57,9 +58,10 @@ class IngressHandlers(Handlers):
         state = self._states.current()
         snapshot = state.snapshot
         authority = snapshot.ingress_keys.get(IngressKey.AUTHORITY)
+        routes = await asyncio.to_thread(tuple, judge_routes(state, route_statuses(snapshot)))
         reply = GetIngressResponse(
             is_enabled=acme_settings(snapshot) is not None,
-            routes=tuple(self._with_traffic(status, state) for status in route_statuses(snapshot)),
+            routes=tuple(self._with_traffic(status, state) for status in routes),
             entry_nodes=tuple(list_entry_statuses(state)),
             health_port=snapshot.entry.health_port if snapshot.entry else 0,
             authority=authority.public if authority else b"",
