@@ -25,6 +25,7 @@ from dray.node.certificate.files import CertificateStore
 from dray.node.daemon.host import Host, join_cluster
 from dray.node.daemon.node import Node
 from dray.node.daemon.shutdown import shut_down
+from dray.node.features.builds.feature import declare_builds
 from dray.node.features.containers.feature import declare_containers
 from dray.node.features.directories.feature import declare_directories
 from dray.node.features.floating.feature import declare_floating
@@ -135,6 +136,7 @@ async def _run_features(node: Node) -> None:
         declare_memory(node),
         declare_containers(node),
         declare_images(),
+        declare_builds(node),
         declare_reboots(),
         declare_support(),
         declare_takeovers(node),

@@ -148,6 +148,32 @@ class NodeSettings(DaemonSettings):
         description="Disk space for the compressed logs of removed containers, such as 5GiB; at "
         "least 16MiB. Less is used while the disk is nearly full.",
     )
+    build_timeout_s: float = declare(
+        DURATION_S,
+        1_800.0,
+        at_least=1.0,
+        description="How long the builds of one commit of a sync may take on this node.",
+    )
+    build_memory: int | None = declare(
+        SIZE_BYTES,
+        None,
+        at_least=16 * 1024**2,
+        description="Memory that a sync's build may use, such as 2GiB; by default what the node "
+        "can spare when the build starts. Danger: with more, containers can run out of memory.",
+    )
+    build_disk: int = declare(
+        SIZE_BYTES,
+        30 * 1024**3,
+        at_least=16 * 1024**2,
+        description="Disk space that a sync's build may take. A build also stops before the disk "
+        "is full.",
+    )
+    build_cache_size: int = declare(
+        SIZE_BYTES,
+        10 * 1024**3,
+        at_least=0,
+        description="Size to which BuildKit's cache is trimmed after a sync's build.",
+    )
     drain_on_stop_s: float = declare(
         DURATION_S,
         0.0,

@@ -436,6 +436,7 @@ class EngineInfo:
         images_in_containerd: Whether images are in the directory of a separate containerd, outside
             `data_root`.
         labels: Its own labels (`labels` in daemon.json).
+        uses_systemd: Whether systemd creates its containers' control groups.
     """
 
     version: str
@@ -448,6 +449,7 @@ class EngineInfo:
     unsupported_limits: tuple[str, ...] = ()
     images_in_containerd: bool = False
     labels: StringMap = ()
+    uses_systemd: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -887,8 +889,8 @@ class Runtime(Protocol):
         """Remove a name of an image, or an image by its id; refused while a container uses it."""
         ...
 
-    async def remove_build_cache(self, unused_s: int = 0) -> int:
-        """Prune the build cache that was not used for `unused_s`; return the bytes freed."""
+    async def remove_build_cache(self, unused_s: int = 0, kept_bytes: int = 0) -> int:
+        """Prune the build cache not used for `unused_s` down to a size; return the bytes freed."""
         ...
 
     def open_volume(self, name: str) -> AbstractAsyncContextManager[str]:

@@ -12,6 +12,9 @@ from typing import Any, Final
 
 from dray.compose import Build
 
+# buildx timestamps its default attestations, which would give every build a new image id.
+BUILD_ENVIRONMENT: Final = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
+_REMOTE_PREFIXES: Final = ("git://", "git@", "github.com/", "http://", "https://", "ssh://")
 _BUILDX_ONLY_KEYS: Final = (
     "additional_contexts",
     "cache_to",
@@ -111,10 +114,14 @@ def make_build_command(
     return BuildCommand(build.service, build.image, (*command, context), inline)
 
 
+def is_remote_context(context: str) -> bool:
+    """Return whether a context is a git repository or an archive that Docker fetches."""
+    return context.startswith(_REMOTE_PREFIXES)
+
+
 def _resolve_dockerfile_path(context: str, path: str) -> str:
     """Return a Dockerfile's path: it is relative to a context on disk, and inside a remote one."""
-    is_remote = "://" in context or context.startswith(("git@", "github.com/"))
-    return path if is_remote else posixpath.join(context, path)
+    return path if is_remote_context(context) else posixpath.join(context, path)
 
 
 def _format_key_value(key: str, name: str, value: Any, images: Mapping[str, str]) -> str:

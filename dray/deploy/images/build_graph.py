@@ -17,6 +17,7 @@ from dray.images import full_name
 
 DOCKERFILE_BYTES_MAX: Final = 1_048_576  # what follows is not searched for bases
 _CONTINUATION_PATTERN: Final = re.compile(r"\\[ \t]*\r?\n")
+_INSTRUCTION_PATTERN: Final = re.compile(r"(?:.*\\[ \t]*\r?\n)*+.*\n?")  # with its continuations
 _VARIABLE_PATTERN: Final = re.compile(r"\$(?:(\w+)|\{(\w+)(?::?-([^}]*))?\})")
 _FROM_FLAG_PATTERN: Final = re.compile(r"(?:^--from=|^--mount=(?:.*,)?from=)([^,]+)")
 _HEREDOC_PATTERN: Final = re.compile(r"""<<-?["']?([A-Za-z_]\w*)["']?""")
@@ -80,6 +81,30 @@ def find_final_base(build: Build, builds: Sequence[Build]) -> str:
     return "" if base == "scratch" else base
 
 
+def replace_bases(build: Build, images: Mapping[str, str]) -> Build:
+    """Return a build that uses other images, given by the `full_name` of those it names; blocks.
+
+    A Dockerfile that has to change for that becomes `dockerfile_inline`.
+    """
+    contexts: Any = build.options.get("additional_contexts") or {}
+    options = {**build.options, "additional_contexts": (replaced := dict(contexts))}
+    for name, context in contexts.items():
+        if image := images.get(full_name(str(context).partition(_IMAGE_CONTEXT_PREFIX)[2])):
+            replaced[name] = _IMAGE_CONTEXT_PREFIX + image
+    dockerfile, arguments = _read_inputs(build)
+    edits: dict[tuple[int, int], str] = {}
+    for source in _parse_dockerfile(dockerfile, arguments):
+        image = images.get(full_name(source.image))
+        if image and source.word and source.image not in contexts:
+            text = edits.get(source.span, dockerfile[slice(*source.span)])
+            before = "(?<=from=)" if source.stage is None else r"(?<=\s)"
+            pattern = rf"{before}{re.escape(source.word)}(?![^\s,\\])"
+            edits[source.span] = re.sub(pattern, image, text, count=1)
+    for (start, end), text in reversed(edits.items()):
+        options["dockerfile_inline"] = dockerfile = dockerfile[:start] + text + dockerfile[end:]
+    return replace(build, options=options)
+
+
 def _read_inputs(build: Build) -> tuple[str, dict[str, str]]:
     """Return a build's Dockerfile and arguments."""
     options: Mapping[str, Any] = build.options
@@ -95,9 +120,17 @@ def list_base_images(dockerfile: str, arguments: Mapping[str, str]) -> list[str]
 
 
 class _Source(NamedTuple):
-    """An image, and the stage that begins with it: empty for one without a name, None for none."""
+    """A use of an image.
+
+    Attributes:
+        word: How the Dockerfile writes it; empty: as the name of a stage.
+        span: Where its instruction is in the Dockerfile.
+        stage: The stage that begins with it; empty: one without a name; None: none.
+    """
 
     image: str
+    word: str
+    span: tuple[int, int]
     stage: str | None = None
 
 
@@ -112,10 +145,12 @@ def _parse_dockerfile(dockerfile: str, arguments: Mapping[str, str]) -> Iterator
             lambda match: variables.get(match[1] or match[2]) or match[3] or "", text.strip("\"'")
         )
 
-    def resolve(text: str) -> str:
-        return images_by_stage.get(expand(text).lower(), expand(text))
+    def resolve(word: str, span: tuple[int, int]) -> _Source:
+        image = images_by_stage.get(expand(word).lower())
+        return _Source(expand(word), word, span) if image is None else _Source(image, "", span)
 
-    for line in _CONTINUATION_PATTERN.sub("", dockerfile).splitlines():
+    for found in _INSTRUCTION_PATTERN.finditer(dockerfile):
+        line = _CONTINUATION_PATTERN.sub("", found[0])
         if heredoc_ends:  # a line of Python or SQL may begin with `from` too
             heredoc_ends = heredoc_ends[line.strip() == heredoc_ends[0] :]
             continue
@@ -125,12 +160,12 @@ def _parse_dockerfile(dockerfile: str, arguments: Mapping[str, str]) -> Iterator
                 for name, _, default in (word.partition("=") for word in words):
                     variables.setdefault(name, arguments.get(name, expand(default)))
             case "FROM" if words := [word for word in words if not word.startswith("--")]:
-                image, stage = resolve(words[0]), "".join(words[2:3]).lower()
-                images_by_stage |= {stage: image} if stage else {}
-                yield _Source(image, stage)
+                source, stage = resolve(words[0], found.span()), "".join(words[2:3]).lower()
+                images_by_stage |= {stage: source.image} if stage else {}
+                yield source._replace(stage=stage)
             case "COPY" | "RUN":
                 flags = filter(None, map(_FROM_FLAG_PATTERN.search, words))
-                yield from (_Source(resolve(flag[1])) for flag in flags)
+                yield from (resolve(flag[1], found.span()) for flag in flags)
                 heredocs = filter(None, map(_HEREDOC_PATTERN.fullmatch, words))
                 heredoc_ends = [heredoc[1] for heredoc in heredocs]
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from dray.cluster.builds import BuildStep, BuildVariable
 from dray.compose import Build, Loaded
-from dray.deploy.images.build_variables import pass_arguments, pass_secrets
+from dray.deploy.images.build_variables import NODE_VARIABLE_PATTERN, pass_arguments, pass_secrets
 
 
 def describe_build_step(loaded: Loaded, build: Build) -> BuildStep:
@@ -18,7 +18,7 @@ def describe_build_step(loaded: Loaded, build: Build) -> BuildStep:
         FailedPrecondition: A secret has no value, or no variable can hold it.
     """
     definitions, secrets = pass_secrets(loaded, build)
-    resolved, arguments = pass_arguments(loaded, build, {})
+    resolved, arguments = pass_arguments(loaded, build, {}, NODE_VARIABLE_PATTERN)
     mounts: Any = build.options.get("secrets") or ()
     used = {mount["source"]: definitions.get(mount["source"]) or {} for mount in mounts}
     sources = {

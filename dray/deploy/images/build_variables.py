@@ -21,10 +21,19 @@ _VARIABLE_BYTES_MAX: Final = 130_000  # Linux refuses a variable of 128 KiB
 _DOCKER_VARIABLE_PATTERN: Final = re.compile(
     r"(ACTIONS|AWS|AZURE|BUILDKIT|BUILDX|CLOUDSDK|DOCKER|GOOGLE|SSH)_.*|.*_PROXY", re.IGNORECASE
 )
+# A node's command has no credential helpers, but runs as root: only these could redirect it.
+NODE_VARIABLE_PATTERN: Final = re.compile(
+    r"(BUILDKIT|BUILDX|EXPERIMENTAL|LD|OTEL|SSL_CERT)_.*|GCONV_PATH|HOME|PATH|TMPDIR"
+    r"|DOCKER_(API|AUTH_CONFIG|BUILDKIT|CERT|CLI_|CON|CUSTOM|DEFAULT|HOST|TLS).*"
+    r"|GIT_(ASKPASS|CONFIG|EXEC|PROXY|SSH|TEMPLATE|TRACE).*|SSH_ASKPASS.*"
+)
 
 
 def pass_arguments(
-    loaded: Loaded, build: Build, environment: Mapping[str, str]
+    loaded: Loaded,
+    build: Build,
+    environment: Mapping[str, str],
+    reserved: re.Pattern[str] = _DOCKER_VARIABLE_PATTERN,
 ) -> tuple[Build, dict[str, str]]:
     """Return the build with the values of its arguments, and the secret ones as variables.
 
@@ -37,7 +46,7 @@ def pass_arguments(
         value = arguments[name] = loaded.variables.get(name) if written is None else str(written)
         if value is None or hide_value(name, value) == value:
             continue
-        if environment.get(name) == value or not _DOCKER_VARIABLE_PATTERN.fullmatch(name):
+        if environment.get(name) == value or not reserved.fullmatch(name):
             arguments[name], variables[name] = None, value
     return replace(build, options={**build.options, "args": arguments}), variables
 

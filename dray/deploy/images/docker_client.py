@@ -8,21 +8,20 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import itertools
 import json
 import re
 import shutil
 import tempfile
-from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from dray.deploy.images.build_command import BuildCommand
+from dray.deploy.images.build_command import BUILD_ENVIRONMENT, BuildCommand
 from dray.errors import DrayError, FailedPrecondition
 from dray.images import DOCKER_HUB, compute_content_digest
 from dray.utils.programs import PIPE, STDOUT, run_program, start_program
-from dray.utils.secret_text import HIDDEN, hide_value
+lazy from dray.deploy.images.build_output import BuildOutputFilter
 
 if TYPE_CHECKING:
     from dray.machine.engine_client import EngineSession
@@ -32,10 +31,7 @@ ENGINE_TIMEOUT_S: Final = 30.0
 ARCHIVE_CHUNK_BYTES: Final = 1_048_576
 REMOTE_BUILD_HINT: Final = "build on a node: `DOCKER_HOST=ssh://USER@NODE dray up --build`"
 _PLATFORM_KEYS: Final = ("os", "architecture", "variant")
-_SECRET_LENGTH_MIN: Final = 4  # shorter values would match ordinary output
 _ERROR_CHARACTERS_MAX: Final = 2_000
-# buildx timestamps its default attestations, which would give every build a new image id.
-_BUILD_ENVIRONMENT: Final = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,25 +204,11 @@ def build_image(command: BuildCommand, err: TextIO, environment: Mapping[str, st
     """
     print(f"building {command.image} for {command.service}", file=err, flush=True)
     what = f"building {command.image}"
-    variables = _BUILD_ENVIRONMENT | dict(environment)
-    if (secrets := _find_secret_arguments(command.command, variables)) or not err.isatty():
-        _run_filtered(command, what, err, variables, secrets)
+    variables = BUILD_ENVIRONMENT | dict(environment)
+    if (output := BuildOutputFilter(command, variables)).has_secrets or not err.isatty():
+        _run_filtered(command, what, err, variables, output)
     else:
         _run_docker_command(command.command, what, err, command.stdin, variables)
-
-
-def _find_secret_arguments(words: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the values of build arguments that look like secrets, each with its replacement."""
-    masked: dict[str, str] = {}
-    for flag, argument in itertools.pairwise(words):
-        if flag == "--build-arg":
-            name, equals, value = argument.partition("=")
-            value = value if equals else environment.get(name, "")
-            if (text := hide_value(name, value)) != value:
-                masked |= (
-                    {value: text} if "\n" not in value else dict.fromkeys(value.split(), HIDDEN)
-                )
-    return {value: text for value, text in masked.items() if len(value) >= _SECRET_LENGTH_MIN}
 
 
 def _run_filtered(
@@ -234,11 +216,10 @@ def _run_filtered(
     action: str,
     err: TextIO,
     environment: Mapping[str, str],
-    secrets: Mapping[str, str],
+    output: BuildOutputFilter,
 ) -> None:
     """Build without colours, and without the secret arguments that BuildKit prints in each step."""
     _require_docker()
-    pattern = re.compile("|".join(map(re.escape, sorted(secrets, key=len, reverse=True))))
     tail = ""
     with tempfile.TemporaryFile() as source:
         source.write(command.stdin.encode(errors="replace"))
@@ -249,9 +230,7 @@ def _run_filtered(
             assert process.stdout is not None
             try:
                 for data in process.stdout:
-                    line = re.sub(r"\r\n?", "\n", data.decode(errors="replace"))
-                    line = re.sub(r"\x1b\[[0-9;]*[A-Za-z]", "", line)
-                    line = pattern.sub(lambda match: secrets[match[0]], line) if secrets else line
+                    line = output.clean(data)
                     print(line, end="", file=err, flush=True)
                     tail = (tail + line)[-_ERROR_CHARACTERS_MAX:]
                 status = process.wait()

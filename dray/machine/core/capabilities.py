@@ -37,6 +37,8 @@ class Use(enum.Enum):
     TENANT_SYNC = "tenants' syncs over HTTPS"
     SOPS = "files that sops has encrypted"
     BUILDS = "builds on your computer"
+    SYNC_BUILDS = "builds of syncs"
+    BUILDKIT = "BuildKit for builds of syncs, from Docker 23 on"
     BASE = "checks and helper processes"
     IF_PRESENT = "nothing: used if present"
 
@@ -208,7 +210,7 @@ _ROWS: Final = (
     ),
     Capability("git", (Use.SYNC,), "git"),
     Capability("prlimit", (Use.SYNC,), "util-linux"),
-    Capability("timeout", (Use.SYNC,), "coreutils"),
+    Capability("timeout", (Use.SYNC, Use.SYNC_BUILDS), "coreutils"),
     Capability(
         "git's http.curloptResolve",
         (Use.TENANT_SYNC,),
@@ -216,8 +218,14 @@ _ROWS: Final = (
         probe=Probe(("git", "help", "--config"), output="http.curloptResolve"),
     ),
     Capability("sops", (Use.SOPS,), advice={"": "install it from https://getsops.io"}),
-    Capability("docker", (Use.BUILDS,), advice=_DOCKER_RELEASES),
-    Capability("tar", (Use.UNPACKING, Use.CLOUD_INIT), "tar"),
+    Capability("docker", (Use.BUILDS, Use.SYNC_BUILDS), advice=_DOCKER_RELEASES),
+    Capability(
+        "docker buildx",
+        (Use.BUILDKIT,),
+        advice={"": "install docker-buildx, or docker-buildx-plugin from Docker's repository"},
+        probe=Probe(("docker", "buildx", "version")),
+    ),
+    Capability("tar", (Use.UNPACKING, Use.CLOUD_INIT, Use.SYNC_BUILDS), "tar"),
     Capability("zstd", (Use.UNPACKING, Use.CLOUD_INIT), "zstd"),
     Capability("curl", (Use.CLOUD_INIT,), "curl"),
     *(Capability(name, (Use.BASE,), "coreutils") for name in ("du", "env", "nice", "tee", "true")),

@@ -777,10 +777,10 @@ class DockerRuntime:
         """Remove a name of an image, or an image by its id; refused while a container uses it."""
         return await self._delete(f"/images/{quote_path_segment(name)}")
 
-    async def remove_build_cache(self, unused_s: int = 0) -> int:
-        """Prune the build cache that was not used for `unused_s`; return the bytes freed."""
+    async def remove_build_cache(self, unused_s: int = 0, kept_bytes: int = 0) -> int:
+        """Prune the build cache not used for `unused_s` down to a size; return the bytes freed."""
         filters = json.dumps({"until": [f"{unused_s}s"]} if unused_s > 0 else {})
-        query = {"all": "1", "filters": filters}
+        query = {"all": "1", "filters": filters, "keep-storage": str(kept_bytes)}
         response = await self._client.call("POST", "/build/prune", query=query)
         return int((response or {}).get("SpaceReclaimed") or 0)
 

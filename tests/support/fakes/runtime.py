@@ -632,7 +632,7 @@ class FakeRuntime:
             del engine.images[reference]
         return None
 
-    async def remove_build_cache(self, unused_s: int = 0) -> int:
+    async def remove_build_cache(self, unused_s: int = 0, kept_bytes: int = 0) -> int:
         """Remove what is kept for the next build: nothing is built here."""
         await self._get_engine()
         return 0

@@ -357,6 +357,7 @@ def parse_engine_info(data: EngineJson) -> EngineInfo:
         unsupported_limits=list_unsupported_limits(data),
         images_in_containerd=_uses_external_containerd_store(data),
         labels=string_map({name: value for name, equals, value in labels if equals}),
+        uses_systemd=data.get("CgroupDriver") == "systemd",
     )
 
 

@@ -1,0 +1,1 @@
+"""Builds the images of a commit for the leader, with the node's Docker."""
