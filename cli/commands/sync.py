@@ -1,8 +1,8 @@
 """Keep a project at what a git branch says (GitOps).
 
 The leader polls the branch and deploys each commit that changes the project, with at most a
-deployer's rights to that project. A commit that was rolled back is not retried. Manual changes are
-shown as drift, and stay until the next deployment.
+deployer's rights to that project. A node builds the services that have `build:`. A commit that was
+rolled back is not retried. Manual changes are shown as drift, and stay until the next deployment.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ EXAMPLES = {
     "dray sync set shop --branch release": "change one option, and keep the others",
     "dray sync set shop --webhook": "print the URL and a new secret for a push webhook",
     "dray sync ls": "show commits, errors and drift",
+    "dray sync logs -f shop": "follow the latest build",
     "dray sync run --force shop": "overwrite manual changes",
     "dray sync pause shop": "deploy no commits for now",
     "dray sync resume shop": "follow the branch again",
@@ -64,6 +65,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     listing = actions.add_parser("ls", help="list syncs with their commits, states and drift")
     listing.add_argument("project", metavar="PROJECT", nargs="?", default="", help="only this one")
     add_format_flag(listing)
+    logging = actions.add_parser("logs", help="print the log of the latest build")
+    logging.add_argument(
+        "-f", "--follow", action="store_true", help="until it ends; exit with 1 unless it succeeds"
+    )
     running = actions.add_parser("run", help="fetch the branch now, and wait for the result")
     running.add_argument(
         "--force",
@@ -73,7 +78,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     pausing = actions.add_parser("pause", help="stop deploying new commits")
     resuming = actions.add_parser("resume", help="deploy new commits again")
     removing = actions.add_parser("rm", help="remove a sync; its project keeps running")
-    for action in (setting, running, pausing, resuming, removing):
+    for action in (setting, logging, running, pausing, resuming, removing):
         action.add_argument("project", metavar="PROJECT", help="the project")
     for action in (adding, setting, running):
         add_wait_flags(action)
@@ -237,6 +242,12 @@ async def _list_syncs(client: Client, args: argparse.Namespace, context: Context
     return ExitCode.CONVERGED
 
 
+async def _print_log(client: Client, args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.workflows.wait.git_synced import print_build_log
+
+    return await print_build_log(client, context, args.project, follows=args.follow)
+
+
 async def _run_sync(client: Client, args: argparse.Namespace, context: Context) -> ExitCode:
     reply = await client.run_sync(args.project, force=args.force)
     return await _wait_unless_detached(client, args, context, args.project, reply.revision)
@@ -274,6 +285,7 @@ _HANDLERS_BY_ACTION: Final[
     "add": _add_sync,
     "set": _change_sync,
     "ls": _list_syncs,
+    "logs": _print_log,
     "run": _run_sync,
     "pause": _pause_or_resume,
     "resume": _pause_or_resume,

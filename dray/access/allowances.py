@@ -15,8 +15,8 @@ ALLOWANCES_MAX: Final = 100
 _ITEM_LENGTH_MAX: Final = 300
 
 FLAG_ITEMS: Final = frozenset(
-    {"blkio_config", "cpu_realtime", "gpus", "oom_kill_disable", "port_takeover", "preempt",
-     "privileged"}
+    {"blkio_config", "build", "cpu_realtime", "gpus", "oom_kill_disable", "port_takeover",
+     "preempt", "privileged"}
 )  # fmt: skip
 """Items without a value."""
 

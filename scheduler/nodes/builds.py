@@ -21,6 +21,7 @@ async def build_on_node(
     order: BuildOrder,
     archive: AsyncIterable[bytes],
     on_output: Callable[[str], None],
+    on_image: Callable[[BuiltImage], None] = lambda _: None,
 ) -> tuple[BuiltImage, ...]:
     """Return the built images, with their bases. Cancelling the call cancels the build.
 
@@ -34,7 +35,9 @@ async def build_on_node(
     """
     async with relays.open(node_id, OpenRelay(build=order)) as relay:
         sending = asyncio.create_task(_send_archive(relay, archive), name="build files")
-        reading = asyncio.create_task(_read_reports(relay, on_output), name="build reports")
+        reading = asyncio.create_task(
+            _read_reports(relay, on_output, on_image), name="build reports"
+        )
         try:
             await asyncio.wait({sending, reading}, return_when=asyncio.FIRST_COMPLETED)
             if not reading.done():
@@ -59,7 +62,9 @@ async def _send_archive(relay: Relay, archive: AsyncIterable[bytes]) -> None:
         await relay.end_input()
 
 
-async def _read_reports(relay: Relay, on_output: Callable[[str], None]) -> tuple[BuiltImage, ...]:
+async def _read_reports(
+    relay: Relay, on_output: Callable[[str], None], on_image: Callable[[BuiltImage], None]
+) -> tuple[BuiltImage, ...]:
     images = []
     async for report in relay.output():
         if isinstance(report, BuildReport):
@@ -67,4 +72,5 @@ async def _read_reports(relay: Relay, on_output: Callable[[str], None]) -> tuple
                 on_output(report.output)
             if report.image is not None:
                 images.append(report.image)
+                on_image(report.image)
     return tuple(images)

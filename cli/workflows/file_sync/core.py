@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import posixpath
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
+
+from dray.utils.ignore_patterns import matches_patterns
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,8 +42,8 @@ class WatchRule:
         if path != self.path and not path.startswith(f"{self.path.rstrip('/')}/"):
             return False
         inner = posixpath.relpath(path, self.path)
-        is_wanted = not self.include or inner == "." or _matches_patterns(inner, self.include)
-        return is_wanted and not _matches_patterns(inner, self.ignore)
+        is_wanted = not self.include or inner == "." or matches_patterns(inner, self.include)
+        return is_wanted and not matches_patterns(inner, self.ignore)
 
     def container_path(self, path: str) -> str:
         """Return where a path goes in the container."""
@@ -141,31 +142,3 @@ def plan_actions(
             if rule.post_sync_command:
                 work.user_by_command[rule.post_sync_command] = rule.user
     return by_service
-
-
-def _matches_patterns(path: str, patterns: Sequence[str]) -> bool:
-    """Return whether patterns of `.dockerignore` match a path: the last one that does decides."""
-    is_matched = False
-    for text in patterns:
-        pattern = text.strip()
-        is_kept = pattern.startswith("!")
-        if _compile_pattern(pattern.lstrip("!")).fullmatch(path):
-            is_matched = not is_kept
-    return is_matched
-
-
-def _compile_pattern(pattern: str) -> re.Pattern[str]:
-    """Return a pattern as an expression, which also matches all that is below what it names."""
-    rest, parts = posixpath.normpath(pattern).strip("/"), []
-    while rest:
-        if rest.startswith("**/"):
-            part, rest = "(?:.*/)?", rest[3:]
-        elif rest.startswith("**"):
-            part, rest = ".*", rest[2:]
-        elif rest[0] == "[" and "]" in rest[2:]:
-            end = rest.index("]", 2) + 1
-            part, rest = rest[:end], rest[end:]
-        else:
-            part, rest = {"*": "[^/]*", "?": "[^/]"}.get(rest[0], re.escape(rest[0])), rest[1:]
-        parts.append(part)
-    return re.compile(f"{''.join(parts)}(?:/.*)?")

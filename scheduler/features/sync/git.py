@@ -28,7 +28,12 @@ from dray.machine.os_release import describe_remedy
 from dray.scheduler.features.sync.core.forges import encode_login
 from dray.scheduler.features.sync.core.remote import Remote, Transport, parse_remote
 from dray.scheduler.features.sync.core.rights import check_addresses
-from dray.scheduler.features.sync.core.tree import CommitFiles, select_files, split_blobs
+from dray.scheduler.features.sync.core.tree import (
+    CommitFiles,
+    parse_listing,
+    select_files,
+    split_blobs,
+)
 from dray.scheduler.planning.scaling.metric_values import is_host_allowed
 from dray.utils.memory_files import open_memory_file, share_in_memory
 from dray.utils.priority import wrap_as_helper
@@ -69,10 +74,11 @@ class GitLimits:
     """The limits of one git command; `pack_bytes_max` bounds a commit's compressed files."""
 
     timeout_s: float = 20.0
-    fetch_timeout_s: float = 120.0
-    pack_bytes_max: int = 100_000_000
+    fetch_timeout_s: float = 300.0
+    pack_bytes_max: int = 1_000_000_000
+    context_bytes_max: int = 2_000_000_000  # of the files that go to a node for a build
     memory_bytes_max: int = 1_073_741_824
-    free_bytes_min: int = 500_000_000  # before a fetch: etcd may share the disk
+    free_bytes_min: int = 500_000_000  # that a fetch leaves: etcd may share the disk
 
 
 def check_programs(remote: Remote) -> None:
@@ -152,15 +158,22 @@ class Repository:
             raise NotFound(f"the repository has no branch {self._spec.branch}")
         return match[1]
 
-    def fetch_files(self, head: str) -> CommitFiles:
-        """Fetch the branch without history; its commit may be newer than `head` by now."""
+    def fetch_files(self, head: str, keep_as: Path | None = None) -> CommitFiles:
+        """Fetch the branch without history; its commit may be newer than `head` by now.
+
+        Args:
+            keep_as: The repository is moved there, for builds. It has no credentials.
+        """
         self._fetch(head, depth=1)
         log = self._run("log", *LOG_OPTIONS, f"{_FETCHED_REF}^{{commit}}", "--")
         commit, _, subject = log.decode(errors="replace").partition(" ")
-        entries, omitted = select_files(self._run("ls-tree", "-rlz", commit), self._spec)
+        listed = parse_listing(self._run("ls-tree", "-rlz", commit))
+        entries, omitted = select_files(listed, self._spec)
         blob_ids = "".join(f"{entry.blob_id}\n" for entry in entries).encode()
         files, unusable = split_blobs(entries, self._run("cat-file", "--batch", stdin=blob_ids))
-        return CommitFiles(commit, files, omitted | unusable, subject)
+        if keep_as is not None:
+            os.rename(self._environment["GIT_DIR"], keep_as)
+        return CommitFiles(commit, files, omitted | unusable, subject, listed)
 
     def is_fast_forward(self, old: str, new: str) -> bool:
         """Return whether `old` is known to be a recent ancestor of `new`."""
@@ -171,26 +184,41 @@ class Repository:
         return old.encode() in self._run("rev-list", new).split()
 
     def _fetch(self, head: str, depth: int) -> None:
-        if shutil.disk_usage(self._environment["HOME"]).free < self._limits.free_bytes_min:
-            raise Unavailable("the leader's disk is too full to fetch the commit")
+        spare_bytes = (
+            shutil.disk_usage(self._environment["HOME"]).free - self._limits.free_bytes_min
+        )
+        too_full = Unavailable("the leader's disk is too full to fetch the commit")
+        if spare_bytes <= 0:
+            raise too_full
+        bytes_max = min(spare_bytes, self._limits.pack_bytes_max)
         object_format = "sha1" if len(head) == 40 else "sha256"
         self._run("init", "--quiet", "--bare", "--template=", f"--object-format={object_format}")
         options = ("--quiet", "--no-tags", "--no-recurse-submodules", f"--depth={depth}")
         try:
-            self._run("fetch", *options, "--", self._spec.url, f"+{self._ref}:{_FETCHED_REF}")
+            self._run(
+                "fetch",
+                *options,
+                "--",
+                self._spec.url,
+                f"+{self._ref}:{_FETCHED_REF}",
+                bytes_max=bytes_max,
+            )
         except DrayError:
             packs = Path(self._environment["GIT_DIR"], "objects", "pack").glob("*")
-            if any(pack.stat().st_size >= self._limits.pack_bytes_max for pack in packs):
+            if any(pack.stat().st_size >= bytes_max for pack in packs):
+                if bytes_max < self._limits.pack_bytes_max:
+                    raise too_full from None
                 raise ResourceExhausted(
                     f"the commit's files exceed {self._limits.pack_bytes_max:,} bytes",
                     hint="keep the Compose files in a smaller repository or branch",
                 ) from None
             raise
 
-    def _run(self, command: str, *arguments: str, stdin: bytes = b"") -> bytes:
+    def _run(
+        self, command: str, *arguments: str, stdin: bytes = b"", bytes_max: int = _OUTPUT_BYTES_MAX
+    ) -> bytes:
         limits, is_fetch = self._limits, command == "fetch"
         timeout_s = limits.fetch_timeout_s if is_fetch else limits.timeout_s
-        bytes_max = limits.pack_bytes_max if is_fetch else _OUTPUT_BYTES_MAX
         argv = (  # enforced by programs, so that the limits hold even if the scheduler is killed
             # SIGTERM comes first, because uutils' timeout cannot send SIGKILL to git's children.
             *("timeout", "--kill-after=1", str(timeout_s)),

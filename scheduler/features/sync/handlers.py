@@ -77,7 +77,7 @@ class SyncHandlers(Handlers):
 
     def __init__(self, app: Application) -> None:
         super().__init__(app)
-        self.environment = app.environment
+        self.app, self.environment = app, app.environment
         self._bundles = app.get(BundleHandlers)
         self.build_logs: dict[str, BuildLog] = {}  # of the running builds, by project
 
@@ -207,11 +207,12 @@ class SyncHandlers(Handlers):
             profiles=spec.profiles,
             allow_ignored=spec.allow_ignored,
             omitted=tree.omitted,
+            entries=tree.entries,
             age_key=credentials.age_key,
         )
         # Other users' syncs share that user's one worker, so that they cannot occupy all.
         user = authorize_sync(self.environment.mirror.snapshot, sync)
-        queue = f"sync {sync.project}" if is_admin(user) else _format_caller(sync)
+        queue = f"sync {sync.project}" if is_admin(user) else format_caller(sync)
         load = partial(self._bundles.load, bundle, queue, partial(self._authorize, sync))
         for _ in range(_LOAD_RETRIES_MAX):
             with contextlib.suppress(Unavailable):  # the last attempt raises it
@@ -225,7 +226,7 @@ class SyncHandlers(Handlers):
         """Apply a loaded commit in the name of the sync's user."""
         request_id = RequestId(self.environment.ids.new())
         request = cluster_pb2.ApplyProjectRequest()
-        request.header.caller = _format_caller(release.sync)
+        request.header.caller = format_caller(release.sync)
         request.write.request_id = id_bytes(request_id)
         intent = WriteIntent.from_request(request_id, request)
         for registry, login in credentials.registry_logins:
@@ -289,5 +290,6 @@ def _parse_settings(
     return spec, from_proto(request.credentials, SyncCredentials, name="credentials")
 
 
-def _format_caller(sync: SyncRecord) -> str:
+def format_caller(sync: SyncRecord) -> str:
+    """Return the caller in whose name a sync acts."""
     return Identity(IdentityKind.USER, sync.user).uri() if sync.user else ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from dray.convert import from_bytes
@@ -31,8 +31,12 @@ async def update_sync(
     sync: SyncRecord,
     change: Callable[[SyncRecord], SyncRecord],
     *fences: Compare,
+    puts: Sequence[Put] = (),
 ) -> None:
     """Change the stored record by compare-and-swap, unless the sync was replaced or removed.
+
+    Args:
+        puts: Are written together with the change.
 
     Raises:
         DrayError: The store is unavailable, or a fence no longer holds.
@@ -46,7 +50,7 @@ async def update_sync(
         if old.request_id != sync.request_id or (new := change(old)) == old:
             return
         compares = (*fences, Compare(key, CompareField.MOD_REVISION, item.mod_revision))
-        outcome = await environment.store.commit(Txn(compares, (Put(key, encode(new)),)))
+        outcome = await environment.store.commit(Txn(compares, (Put(key, encode(new)), *puts)))
         if isinstance(outcome, Committed):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_MIRROR_TIMEOUT_S):

@@ -1,20 +1,28 @@
-"""Runs one sync on the leader: polls its branch, and loads and applies new commits."""
+"""Runs one sync on the leader: polls its branch, and loads, builds and applies new commits."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import shutil
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from dray.deploy.git_commit import build_commit
 from dray.errors import DrayError
+from dray.scheduler.features.projects.compose.bundle import LoadedBundle
 from dray.scheduler.features.projects.compose.bundles import list_file_warnings
+from dray.scheduler.features.sync.builds import BuildFailed, CommitImages
+from dray.scheduler.features.sync.core.builds import (
+    cancel_build,
+    describe_failed_build,
+    list_missed_images,
+)
 from dray.scheduler.features.sync.core.drift import record_rollback
 from dray.scheduler.features.sync.core.release import (
     MigrationRunning,
@@ -30,13 +38,15 @@ from dray.scheduler.features.sync.core.release import (
 )
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
 from dray.scheduler.features.sync.core.status import limit_lines, limit_text
-from dray.scheduler.features.sync.core.tree import find_project_directory
+from dray.scheduler.features.sync.core.tree import CommitFiles, find_project_directory
 from dray.scheduler.features.sync.git import GitLimits, Repository, open_repository
 from dray.scheduler.features.sync.handlers import SyncHandlers
 from dray.scheduler.features.sync.storage import read_credentials, update_sync
 from dray.scheduler.store.core.records import SyncDeployment, SyncRecord
 from dray.scheduler.store.interface import Compare
 from dray.utils.backoff import Backoff
+from dray.utils.timeouts import cancel_and_wait
+from dray.views import SyncCredentials
 
 _RETRY_INTERVAL_S: Final = 5.0  # doubles with each failure
 _POLL_BACKOFF_S_MAX: Final = 60.0
@@ -73,6 +83,10 @@ class _RefusedCommit:
     retry_at_s: float
 
 
+class _SupersededError(Exception):
+    """The branch has another commit than the one that is being prepared."""
+
+
 class SyncWorker:
     """Runs one sync. Only its back-off is in memory, so any leader can take over."""
 
@@ -107,10 +121,15 @@ class SyncWorker:
     async def _poll(self, sync: SyncRecord) -> None:
         clock = self._environment.clock
         sync = await self._store_rollback(sync)
+        if cancel_build(sync) != sync:  # by a newer commit, or under another leader
+            await self._update(sync, cancel_build)
         head = await self._call_git(sync, Repository.read_head)
         refused, self._refused = self._refused, None
-        if not needs_fetch(sync, head):
+        if not (needs_fetch(sync, head) or await self._has_lost_images(sync, head)):
             await self._finish(sync, head)
+            return
+        if failure := describe_failed_build(sync.build, head):
+            await self._finish(sync, head, failure)
             return
         if head != sync.head_commit:  # pulling its images can take minutes
             await self._update(sync, lambda current: replace(current, head_commit=head, problem=""))
@@ -119,6 +138,12 @@ class SyncWorker:
         if refused is None or clock.monotonic_s() >= refused.retry_at_s:
             try:
                 await self._deploy(sync, head)
+                return
+            except _SupersededError:
+                self.wake.set()
+                return
+            except BuildFailed as error:
+                await self._finish(sync, head, f"commit {head[:8]}: {error}")
                 return
             except MigrationRunning:
                 refused = _RefusedCommit(head, "", 0.0, clock.monotonic_s() + _RETRY_INTERVAL_S)
@@ -141,14 +166,8 @@ class SyncWorker:
     async def _deploy(self, sync: SyncRecord, head: str) -> None:
         api, old = self._context.api, sync.deployment
         await api.check_migrations(sync, head)
-        tree = await self._call_git(sync, lambda repository: repository.fetch_files(head))
-        if not needs_fetch(sync, tree.commit):  # the branch has moved since the poll
-            await self._finish(sync, tree.commit)
-            return
-        refuse_deleted_files(sync, tree)
         credentials = read_credentials(self._environment.sealer, sync)
-        loaded = await api.load_commit(sync, credentials, tree)
-        check_project_size(loaded.project)
+        tree, loaded = await self._load_and_build(sync, credentials, head)
         assert loaded.submission.source is not None
         source = replace(
             loaded.submission.source,
@@ -157,7 +176,14 @@ class SyncWorker:
         )
         new = SyncDeployment(
             tree.commit,
-            await asyncio.to_thread(compute_digest, sync, credentials, loaded.project, source),
+            await asyncio.to_thread(
+                compute_digest,
+                sync,
+                credentials,
+                loaded.project,
+                source,
+                loaded.submission.images.builds,
+            ),
             warnings=limit_lines(list_file_warnings(loaded)),
             request_id=sync.request_id,
             files=list_input_files(source, tree),
@@ -180,6 +206,67 @@ class SyncWorker:
         self._environment.log.info(
             "sync applied", project=sync.project, user=sync.user, commit=new.commit
         )
+
+    async def _load_and_build(
+        self, sync: SyncRecord, credentials: SyncCredentials, head: str
+    ) -> tuple[CommitFiles, LoadedBundle]:
+        """Fetch a commit once, for its Compose files and its builds."""
+        directory = self._context.directory / f"commit-{self._environment.random_bytes(8).hex()}"
+        try:
+            tree = await self._call_git(sync, lambda git: git.fetch_files(head, directory))
+            if tree.commit != head:  # the branch has moved since the poll
+                raise _SupersededError
+            refuse_deleted_files(sync, tree)
+            loaded = await self._context.api.load_commit(sync, credentials, tree)
+            check_project_size(loaded.project)
+            if loaded.builds:
+                supply = self._open_images(sync, head).supply(loaded, directory)
+                loaded = await self._run_until_superseded(sync, head, supply)
+            return tree, loaded
+        finally:
+            await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+
+    def _open_images(self, sync: SyncRecord, commit: str) -> CommitImages:
+        context = self._context
+        return CommitImages(context.api, sync, commit, context.fence, context.limits)
+
+    async def _has_lost_images(self, sync: SyncRecord, head: str) -> bool:
+        """Return whether a task of the deployed commit waits for an image that no node has."""
+        if not sync.images or head in sync.rolled_back_commits:
+            return False
+        missed = list_missed_images(self._context.api.app.states.current(), sync)
+        return bool(missed and await self._open_images(sync, head).list_lost(missed))
+
+    async def _run_until_superseded[T](
+        self, sync: SyncRecord, commit: str, work: Coroutine[Any, Any, T]
+    ) -> T:
+        """Return the result of some work, which is cancelled if the branch moves first."""
+        working = asyncio.create_task(work, name="build")
+        watching = asyncio.create_task(self._wait_for_other_head(sync, commit), name="branch")
+        try:
+            await asyncio.wait({working, watching}, return_when=asyncio.FIRST_COMPLETED)
+            if working.done():
+                return working.result()
+            watching.result()
+            raise _SupersededError
+        finally:
+            await cancel_and_wait(watching)
+            await cancel_and_wait(working)
+
+    async def _wait_for_other_head(self, sync: SyncRecord, commit: str) -> None:
+        head, was_woken = commit, False
+        try:
+            while head == commit:
+                with contextlib.suppress(TimeoutError):
+                    was_woken |= await asyncio.wait_for(self.wake.wait(), sync.spec.interval_s)
+                self.wake.clear()
+                with contextlib.suppress(DrayError):  # the build needs no git server
+                    head = await self._call_git(sync, Repository.read_head)
+                if head == commit:
+                    await self._environment.clock.sleep(self._context.run_gap_s)
+        finally:
+            if was_woken:  # the request is for the next run
+                self.wake.set()
 
     async def _call_git[T](self, sync: SyncRecord, action: Callable[[Repository], T]) -> T:
         context, cancelled = self._context, threading.Event()

@@ -66,6 +66,7 @@ ARGUMENTS_BY_COMMAND = {
         "",
     ),
     "up": "--dry-run",
+    "sync logs": "shop",
     "create": "--dry-run",
     "scale": "--dry-run web=2",
     "revert": "--dry-run shop/web 1",

@@ -74,6 +74,7 @@ class SyncRig:
         await self.term.aclose()
         directory = self.remote.directory.with_name("fetched")
         context = SyncContext(self.made.first.syncs, fence, directory, ("localhost",), run_gap_s=0)
+        self.context = context
         await self.term.enter_async_context(run_in_background(run_syncs(context)))
 
     async def commit(self, files, *flags):

@@ -36,7 +36,7 @@ from dray.scheduler.commands import commit
 from dray.scheduler.commands.core.rules.revision_files import KEPT_FILES_BYTES_MAX
 from dray.scheduler.features.credentials.core import deploy_keys
 from dray.scheduler.features.credentials.deploy_keys import _OIDC_SESSION_TTL_S
-from dray.scheduler.features.sync.core import changes, release, tree
+from dray.scheduler.features.sync.core import build_log, changes, release, tree
 from dray.scheduler.features.sync.git import GitLimits
 from dray.scheduler.leader.store_maintenance import COMPACTION_INTERVAL_S, HISTORY_RETENTION_S
 from dray.scheduler.nodes.relays import RELAYS_MAX
@@ -198,6 +198,13 @@ def render_syncs() -> str:
         "a commit": (
             f"{tree._ENTRIES_MAX:,} files, {format_size(git.pack_bytes_max)} compressed, "
             f"{release._SERVICES_MAX:,} services"
+        ),
+        "the contexts of a commit's builds": (
+            f"{format_size(git.context_bytes_max)} after `.dockerignore`; no submodules or Git LFS"
+        ),
+        "a build's log": (
+            f"the last {build_log._CHARACTERS_MAX:,} characters of the latest build; after its "
+            f"end, as many as compress to {build_log._STORED_BYTES_MAX // 1024} KiB"
         ),
         "files that Compose uses": (
             f"{format_size(tree._FILE_BYTES_MAX)} each, {format_size(tree._TOTAL_BYTES_MAX)} in "

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from dray.cluster.commit_builds import CommitBuild, TreeEntry
 from dray.cluster.directories import is_public
 from dray.compose import Position
 from dray.deploy.directories.scan import Status
@@ -42,6 +43,7 @@ class ComposeBundle:
         has_directories: Local paths may become volumes and trees.
         stored_volumes: Docker's names of the volumes of local directories that have a node.
         is_tenant: The caller is a tenant.
+        entries: All files of a commit, from which the cluster builds; empty: it builds nothing.
     """
 
     files: Sequence[ProjectFile]
@@ -59,6 +61,7 @@ class ComposeBundle:
     has_directories: bool = False
     stored_volumes: frozenset[str] = frozenset()
     is_tenant: bool = False
+    entries: Sequence[TreeEntry] = field(default=(), repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +74,7 @@ class LoadedBundle:
         positions: Where its fields were written, by path: "services.web.ports".
         shipments: The versions of its local directories.
         bundle: Has their files; set after the load.
+        builds: If the bundle has `entries`. `project` has their images as the files name them.
     """
 
     project: ProjectSpec
@@ -78,6 +82,7 @@ class LoadedBundle:
     positions: Mapping[str, Position]
     shipments: tuple[Shipment, ...] = ()
     bundle: ComposeBundle | None = field(default=None, repr=False)
+    builds: tuple[CommitBuild, ...] = field(default=(), repr=False)
 
 
 class BundleFiles:

@@ -7,7 +7,16 @@ import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from dray.compose import Loaded, LoadRequest, Position, Problem, Rejected, SecretResolver, load
+from dray.compose import (
+    Build,
+    Loaded,
+    LoadRequest,
+    Position,
+    Problem,
+    Rejected,
+    SecretResolver,
+    load,
+)
 from dray.compose.parse.tree import mark_at
 from dray.compose.stored_secrets import list_other_refusals
 from dray.compose.types import KeyPath
@@ -19,6 +28,7 @@ from dray.deploy.trusted_ranges import find_docker_ranges, read_mounted_files
 from dray.errors import DrayError, InvalidCompose, InvalidRequest, UsageError
 from dray.images import sent_reference
 from dray.model import ProjectSpec, PullPolicy, ServiceSpec
+from dray.scheduler.features.projects.compose.builds import describe_builds
 from dray.scheduler.features.projects.compose.bundle import (
     ROOT,
     BundleFiles,
@@ -55,7 +65,8 @@ def convert_bundle(
     loaded = load(request, files, resolver)
     if isinstance(loaded, Rejected):
         raise _build_error(loaded.problems)
-    if refusals := (*list_other_refusals(loaded), *_find_client_only_settings(loaded)):
+    unbuilt = () if bundle.entries else loaded.builds
+    if refusals := (*list_other_refusals(loaded), *_find_client_only_settings(loaded, unbuilt)):
         raise _build_error(refusals)
     if loaded.project.name == posixpath.basename(ROOT) and not request.project_name:
         raise InvalidRequest(
@@ -72,11 +83,11 @@ def convert_bundle(
     resolved, shipments, notices = resolve_bundle_mounts(loaded, sources, deployed, bundle)
     if refusals := list_other_refusals(resolved):
         raise _build_error(refusals)
-    unbuilt = (
-        _locate_problem(loaded, ("services", build.service, "build"), "the cluster does not build")
-        for build in loaded.builds
+    ignored = (
+        _locate_problem(loaded, ("services", build.service, "build"), "this call does not build")
+        for build in unbuilt
     )
-    resolved = dataclasses.replace(resolved, ignored=(*unbuilt, *resolved.ignored))
+    resolved = dataclasses.replace(resolved, ignored=(*ignored, *resolved.ignored))
     facts = describe_files(resolved, (*notices, *access), clean=_clean_text)
     follows_deployed = sources.binds or loaded.builds or list_source_paths(project, loaded.config)
     submission = Submission(
@@ -89,8 +100,13 @@ def convert_bundle(
         accepts_other_source=True,
         force_recreate=bundle.force_replace,
     )
-    project = _keep_built_images(resolved, deployed, bundle.pull)
-    return LoadedBundle(project, submission, dict(_list_positions(loaded.config, ())), shipments)
+    built = {name: build.image for build in unbuilt for name in build.runners}
+    project = keep_built_images(resolved.project, built, deployed, bundle.pull)
+    builds = (
+        describe_builds(loaded, files, bundle.entries) if bundle.entries and loaded.builds else ()
+    )
+    positions = dict(_list_positions(loaded.config, ()))
+    return LoadedBundle(project, submission, positions, shipments, builds=builds)
 
 
 def _build_request(
@@ -118,15 +134,15 @@ def _build_request(
     return dataclasses.replace(request, environment=tuple(sorted(variables.items()))), directory
 
 
-def _find_client_only_settings(loaded: Loaded) -> Iterator[Problem]:
+def _find_client_only_settings(loaded: Loaded, unbuilt: Sequence[Build]) -> Iterator[Problem]:
     services: Any = loaded.config["services"]
-    for build in loaded.builds:
+    for build in unbuilt:
         if not services[build.service].get("image"):
             yield _locate_problem(
                 loaded,
                 ("services", build.service, "build"),
-                "the cluster does not build images, and this service has no `image:`",
-                "push the image to a registry and name it with `image:`, or use `dray up`",
+                "this call does not build images, and this service has no `image:`",
+                "name an image in a registry with `image:`, or use `dray up` or `dray sync`",
             )
     for volume in loaded.project.volumes:
         if f"{dict(volume.driver_opts).get('device')}/".startswith(f"{ROOT}/"):
@@ -138,9 +154,14 @@ def _find_client_only_settings(loaded: Loaded) -> Iterator[Problem]:
             )
 
 
-def _keep_built_images(loaded: Loaded, deployed: ProjectSpec, pull: str) -> ProjectSpec:
-    """Keep the content-addressed references that `dray up` gave to builds of the same tags."""
-    built = {name: build.image for build in loaded.builds for name in build.runners}
+def keep_built_images(
+    project: ProjectSpec, built: Mapping[str, str], deployed: ProjectSpec, pull: str
+) -> ProjectSpec:
+    """Keep the content-addressed references that `dray up` gave to builds of the same tags.
+
+    Args:
+        built: By service: the name of its image, which the files build and this call does not.
+    """
     images = {service.name: service.task.container.image for service in deployed.services}
 
     def convert(service: ServiceSpec) -> ServiceSpec:
@@ -157,8 +178,8 @@ def _keep_built_images(loaded: Loaded, deployed: ProjectSpec, pull: str) -> Proj
         task = dataclasses.replace(service.task, container=container)
         return dataclasses.replace(service, task=task)
 
-    services = tuple(map(convert, loaded.project.services))
-    return dataclasses.replace(loaded.project, services=services)
+    services = tuple(map(convert, project.services))
+    return dataclasses.replace(project, services=services)
 
 
 def _list_positions(tree: object, path: tuple[str, ...]) -> Iterator[tuple[str, Position]]:

@@ -99,6 +99,8 @@ def run_sync(snapshot: Snapshot, project: str, call: WriteContext, *, force: boo
         raise FailedPrecondition(
             f"the sync of {project} is paused", hint=f"run `dray sync resume {project}`"
         )
+    if sync.build is not None:  # a webhook, which any branch can cause, repeats no failed build
+        sync = replace(sync, build=replace(sync.build, problem=""))
     if force:
         sync = replace(sync, forced_run=sync.requested_run)
     return _draft_write(snapshot, project, sync, call, views.RunSyncResponse())

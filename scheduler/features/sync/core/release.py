@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hmac
 import posixpath
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -25,7 +26,7 @@ from dray.scheduler.store.core.keys import sync_record_key, user_key
 from dray.scheduler.store.core.records import ProjectRecord, SyncDeployment, SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, Put
-from dray.views import SyncCredentials, User
+from dray.views import LocalBuild, SyncCredentials, User
 
 _VALUE_WARNINGS_MAX: Final = 10
 _SERVICES_MAX: Final = 1_000  # each takes about 100 bytes of the sync's record
@@ -95,11 +96,17 @@ def check_project_size(project: ProjectSpec) -> None:
 
 
 def compute_digest(
-    sync: SyncRecord, credentials: SyncCredentials, project: ProjectSpec, source: ProjectSource
+    sync: SyncRecord,
+    credentials: SyncCredentials,
+    project: ProjectSpec,
+    source: ProjectSource,
+    builds: Sequence[LocalBuild] = (),
 ) -> bytes:
     """Hash all that an apply would store, so that an unrelated commit needs none."""
     logins = repr(credentials.registry_logins).encode()
-    return hmac.digest(sync.salt, encode(ProjectRecord(project, source=source)) + logins, "sha256")
+    images = " ".join(build.reference for build in builds).encode()
+    record = encode(ProjectRecord(project, source=source))
+    return hmac.digest(sync.salt, record + logins + images, "sha256")
 
 
 def finish_run(

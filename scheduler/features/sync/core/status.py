@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from typing import Final
 
 from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import DrayError
 from dray.model import ServiceKey
 from dray.scheduler.commands.core.projects import has_failed_rollout_or_job
+from dray.scheduler.features.sync.core.builds import cancel_build, describe_failed_build
 from dray.scheduler.features.sync.core.drift import find_drift, find_rollbacks
 from dray.scheduler.features.sync.core.release import describe_migration_wait
 from dray.scheduler.features.sync.core.rights import authorize_sync
@@ -50,9 +50,7 @@ def describe_syncs(state: ClusterState, project: str = "") -> tuple[Sync, ...]:
 
 def describe_build(sync: SyncRecord) -> SyncBuild | None:
     """Return a sync's latest build. A pause stops the worker, which then stores nothing."""
-    if sync.is_paused and sync.build and sync.build.state is BuildState.RUNNING:
-        return replace(sync.build, state=BuildState.CANCELLED)
-    return sync.build
+    return (cancel_build(sync) if sync.is_paused else sync).build
 
 
 def limit_text(text: str) -> str:
@@ -151,6 +149,9 @@ def list_sync_symptoms(state: ClusterState) -> Iterator[Symptom]:
             continue
         if sync.state is SyncState.PROGRESSING and sync.project in in_canary:
             continue  # it may pause for hours, or wait for its promotion
+        is_building = sync.build is not None and sync.build.state is BuildState.RUNNING
+        if sync.state is SyncState.PENDING and is_building:
+            continue  # its node limits the time
         message = ": ".join((_MESSAGE_BY_STATE[sync.state], *sync.problems[:1]))
         step = "dray sync ls"
         problem = Problem(
@@ -161,4 +162,5 @@ def list_sync_symptoms(state: ClusterState) -> Iterator[Symptom]:
         # This timer runs on while its state changes.
         yield Symptom("sync", STUCK_GRACE_S, problem, activity=activity)
         if sync.state is SyncState.ERROR:
-            yield Symptom("sync", ERROR_GRACE_S, problem)
+            is_final = describe_failed_build(sync.build, sync.head_commit)
+            yield Symptom("sync", 0.0 if is_final else ERROR_GRACE_S, problem)

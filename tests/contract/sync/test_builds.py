@@ -1,0 +1,221 @@
+"""A sync has nodes build what a commit has changed, and deploys the results."""
+
+import asyncio
+import contextlib
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from dray.errors import FailedPrecondition, ResourceExhausted, Unavailable, Unimplemented
+from dray.images import MISSING_BUILD_TEXT, is_sent, project_image_name
+from dray.model import AttemptReport, AttemptState, ServiceKey
+from dray.scheduler.features.images.cleanup import ImageCleanup
+from dray.scheduler.features.images.feature import ImageHandlers
+from dray.scheduler.features.sync.core.status import list_sync_symptoms
+from dray.scheduler.features.sync.worker import SyncWorker
+from dray.scheduler.store.core.keys import build_log_key
+from dray.views import BuildState, ImageInfo, Role, SyncState, User
+from tests.contract.client.rig import DEADLINE_S, FakeRelay
+from tests.contract.sync.rig import sync_rig
+from tests.support.builders import a_node, a_task, node_id
+from tests.support.fakes.build_node import FakeBuildRelay
+
+pytestmark = pytest.mark.usefixtures("loader_in_thread")
+DIGEST = "sha256:" + "a" * 64
+
+
+class Nodes:
+    """Nodes that build, and that report the images which they have built."""
+
+    def __init__(self):
+        self.builds, self.images, self.registry, self.errors = [], set(), set(), {}
+        self.gate, self.started = None, asyncio.Queue()
+
+    @contextlib.asynccontextmanager
+    async def open(self, node, request):
+        """Yield a relay."""
+        if request.build is not None:
+            self.builds.append(
+                (node, FakeBuildRelay(request.build, self.errors.get(node), self.gate))
+            )
+            self.started.put_nowait(node)
+            yield self.builds[-1][1]
+        elif query := request.inspect_images or getattr(request.project_images, "query", None):
+            known = self.registry if query.in_registry else self.images
+            found = ImageInfo(image_id=DIGEST, digests=(DIGEST,))
+            images = (found if image.reference in known else ImageInfo() for image in query.images)
+            yield FakeRelay([replace(one, index=i) for i, one in enumerate(images)], request)
+        else:
+            yield FakeRelay([], request)
+
+    def take_built(self):
+        """Return the services that were built since the last call."""
+        builds, self.builds = self.builds, []
+        return sorted(name for _, relay in builds for name in relay.order.services)
+
+
+@contextlib.asynccontextmanager
+async def build_rig(remote, count=1):
+    """Give a sync rig with ready nodes."""
+    async with sync_rig(remote) as rig:
+        await rig.made.register(*(a_node(number) for number in range(1, count + 1)))
+        rig.made.lead()
+        nodes = Nodes()
+        rig.made.first.relays.open = nodes.open
+        yield rig, nodes
+
+
+def project(**services):
+    """Return a Compose file whose services converge at once."""
+    idle = {name: {**service, "deploy": {"replicas": 0}} for name, service in services.items()}
+    return {"compose.yaml": json.dumps({"services": idle})}
+
+
+WEB = {**project(web={"build": "web"}), "web/Dockerfile": "FROM scratch", "web/app": "1"}
+
+
+async def test_a_commit_rebuilds_only_the_images_whose_inputs_have_changed(remote):
+    """The context after `.dockerignore`, the arguments and the bases count."""
+    services = {
+        "base": {"build": "base", "image": "base"},
+        "web": {"build": "web"},
+        "api": {"build": {"context": "api", "args": {"V": "${V}"}}},
+    }
+    files = {f"{name}/Dockerfile": "FROM scratch" for name in services}
+    files |= {"web/Dockerfile": "FROM base", "web/.dockerignore": "*.md", ".env": "V=1"}
+    async with build_rig(remote) as (rig, nodes):
+        assert (await rig.add(project(**services) | files)).state is SyncState.SYNCED
+        assert nodes.take_built() == ["api", "base", "web"]
+        assert all(map(is_sent, rig.images.values()))
+        for change, built in (
+            ({"web/README.md": "text"}, []),
+            ({"web/app": "2"}, ["web"]),
+            ({".env": "V=2"}, ["api"]),
+            ({"base/lib": "2"}, ["base", "web"]),
+        ):
+            before = dict(rig.snapshot.services)
+            sync = await rig.push(change)
+            assert (sync.state, sync.commit) == (SyncState.SYNCED, sync.head_commit)
+            changed = {k: new for k, new in rig.snapshot.services.items() if new != before[k]}
+            assert nodes.take_built() == sorted(key.service for key in changed) == built
+            assert all(record.git_commit == sync.commit for record in changed.values())
+
+
+async def test_the_node_gets_the_context_as_a_checkout_has_it(remote):
+    """Neither the loader's budget nor git's export attributes apply; LFS fails the build."""
+    files = {"web/big": "x" * 2_100_000, "web/.gitattributes": "big export-ignore"}
+    async with build_rig(remote) as (rig, nodes):
+        await rig.add(WEB | files | {"web/link": Path("app"), "other": ""})
+        sent = nodes.builds[0][1].read_files()
+        assert sent == {k: v.encode() for k, v in (WEB | files).items() if k.startswith("web/")}
+        sync = await rig.push({"web/model": "version https://git-lfs.github.com/spec/v1\n"})
+        assert "web/model in the build's context is stored in Git LFS" in sync.problems[0]
+
+
+async def test_a_failed_build_changes_nothing_and_is_repeated_only_on_request(remote):
+    """It is a problem at once, and its log outlives the leader but not the sync."""
+    async with build_rig(remote) as (rig, nodes):
+        await rig.add(WEB)
+        images, nodes.errors[node_id(1)] = rig.images, FailedPrecondition("building web failed")
+        sync = await rig.push({"web/app": "2"})
+        assert (sync.state, sync.build.state) == (SyncState.ERROR, BuildState.FAILED)
+        assert rig.images == images
+        symptoms = list_sync_symptoms(rig.made.first.app.states.current())
+        assert min(symptom.grace_s for symptom in symptoms) == 0
+        nodes.take_built()
+        worker = SyncWorker(rig.context, "shop", None)
+        await worker._poll(rig.snapshot.syncs["shop"])  # as a new leader does
+        assert (nodes.take_built(), (await rig.wait()).problems) == ([], sync.problems)
+        log = await rig.client.get_build_log("shop")
+        assert "building shop-web for web\n" in log.text
+        assert (await rig.client.get_build_log("shop", log.cursor)).text == ""
+        nodes.errors.clear()
+        assert (await rig.run()).state is SyncState.SYNCED
+        await rig.client.remove_sync("shop")
+        assert (await rig.made.writer.get(build_log_key("shop"))).item is None
+
+
+async def test_a_newer_commit_cancels_a_build_and_a_new_leader_repeats_it(remote):
+    """Only the last commit is released, and its image is safe from the clean-up until then."""
+    async with build_rig(remote) as (rig, nodes), asyncio.timeout(DEADLINE_S):
+        await rig.add(WEB)
+        nodes.gate, nodes.started = asyncio.Event(), asyncio.Queue()
+        for version in "23":
+            commit = await rig.commit({"web/app": version})
+            await rig.client.run_sync("shop")
+            await nodes.started.get()
+        log = await rig.client.get_build_log("shop")
+        assert (log.build.state, log.build.commit) == (BuildState.RUNNING, commit)
+        assert commit[:8] in log.text
+        cleanup = ImageCleanup(rig.made.first.environment, 80)
+        rig.made.first.app.get(ImageHandlers).cleanup = cleanup
+        await rig.begin_term()
+        await nodes.started.get()
+        nodes.gate.set()
+        assert (await rig.wait()).commit == commit
+        assert rig.snapshot.services[ServiceKey("shop", "web")].revision == 2
+        assert rig.images["web"] in cleanup._uploads
+
+
+async def test_a_lost_old_or_full_node_is_passed_over_and_the_next_one_stays_warm(remote):
+    """If all nodes are lost, that is no failed build."""
+    async with build_rig(remote, 4) as (rig, nodes):
+        errors = (Unavailable("lost"), Unimplemented("old"), ResourceExhausted("full"))
+        nodes.errors = {node_id(number): error for number, error in enumerate(errors, start=1)}
+        assert (await rig.add(WEB)).state is SyncState.SYNCED
+        nodes.take_built()
+        await rig.push({"web/app": "2"})
+        assert [node for node, _ in nodes.builds] == [node_id(4)]
+        nodes.errors = dict.fromkeys(map(node_id, range(1, 5)), errors[0])
+        sync = await rig.push({"web/app": "3"})
+        assert (sync.state, sync.build.state) == (SyncState.ERROR, BuildState.CANCELLED)
+
+
+async def test_an_image_that_a_task_finds_on_no_node_is_built_again(remote):
+    """That needs no commit."""
+    async with build_rig(remote) as (rig, nodes):
+        await rig.add(WEB)
+        nodes.take_built()
+        task = a_task(1)
+        await rig.made.assign({1: [task]})
+        rig.made.report(
+            AttemptReport(task.task_id, 1, AttemptState.FAILED, reason=MISSING_BUILD_TEXT)
+        )
+        rig.made.lead()
+        nodes.images.add(rig.images["web"])
+        await rig.run()
+        assert nodes.take_built() == []
+        nodes.images.clear()
+        await rig.run()
+        assert nodes.take_built() == ["web"]
+
+
+async def test_an_image_from_ci_is_pulled_even_when_its_next_tag_is_late(remote):
+    """Only `pull_policy: build` changes that."""
+    web = {"build": "web", "image": "registry.test/web:1"}
+    async with build_rig(remote) as (rig, nodes):
+        nodes.registry.add(web["image"])
+        await rig.add(WEB | project(web=web))
+        assert rig.images == {"web": web["image"]}
+        web["image"] = "registry.test/web:2"
+        await rig.push(project(web=web))
+        assert nodes.take_built() == []
+        await rig.push(project(web={**web, "pull_policy": "build"}))
+        assert nodes.take_built() == ["web"]
+        assert is_sent(rig.images["web"])
+
+
+async def test_a_tenants_sync_builds_only_with_the_allowance(remote, https):
+    """Its images get the project's own names."""
+    async with build_rig(remote) as (rig, nodes):
+        tenant = User("ann", Role.TENANT, projects=("shop",))
+        await rig.client.set_user(tenant)
+        sync = await rig.add(WEB, *https, user="ann")
+        assert ("--allow build" in sync.problems[0], nodes.builds) == (True, [])
+        await rig.client.set_user(replace(tenant, allowed=("build",)))
+        assert (await rig.run()).state is SyncState.SYNCED
+        assert nodes.builds[0][1].order.has_project_images
+        record = rig.snapshot.services[ServiceKey("shop", "web")]
+        assert record.local_image_names == (project_image_name("shop", rig.images["web"]),)
