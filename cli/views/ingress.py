@@ -61,7 +61,7 @@ class IngressView:
                     route.url,
                     f"{status.service.project}/{status.service.service}:{route.port}",
                     status.state or RouteState.UNKNOWN.value,
-                    *[_describe_restriction(route) or "open"] * has_access,
+                    *["" if is_redirect else _describe_restriction(route) or "open"] * has_access,
                     *_format_traffic_cells(None if is_redirect else status.traffic),
                     describe_certificate(certificate, self.now_s) if status.issuer else "",
                     f"redirects to {status.route.host}" if is_redirect else status.reason,
