@@ -179,5 +179,3 @@ async def _save_cluster(client: Client, context: Context, name: str) -> None:
             display.show(reply.progress)
             if reply.saved is not None:
                 print(f"the cluster's state: {format_saved(reply.saved)}", file=context.out)
-                if reply.saved.warning:
-                    context.warn(f"warning: {reply.saved.warning}")

@@ -39,7 +39,7 @@ class SyncsView:
                     sync.commit[:8],
                     format_age(sync.deployed_unix_s, self.now_s),
                     format_state(sync),
-                    "; ".join((*sync.problems, *sync.drift, *sync.urls)),
+                    "; ".join((*sync.problems, *sync.drift, *sync.warnings, *sync.urls)),
                 )
                 for sync in self.syncs
             ),

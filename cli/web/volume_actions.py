@@ -111,7 +111,7 @@ async def _report(
                 if (saved := reply.saved) is not None and isinstance(action, RestoreVolume):
                     results.append(f"the replaced data is in {format_backup(saved.backup)}")
                 elif saved is not None:
-                    results += filter(None, (format_saved(saved), saved.warning))
+                    results.append(format_saved(saved))
                 yield "running", format_progress(reply.progress) if reply.progress else ""
                 reply = await anext(replies, None)
     except DrayError as error:

@@ -530,5 +530,9 @@ def _serialize(message: Message) -> bytes:
 def _deserialize[ReplyT: Message](reply_type: type[ReplyT], data: bytes) -> ReplyT:
     """Parse a reply, and report its warnings; gRPC calls this in the context of the caller."""
     reply = reply_type.FromString(data)
-    report_warnings(getattr(getattr(reply, "header", None), "warnings", ()))
+    for holder in (reply, getattr(reply, "part", None)):  # a large response comes in parts
+        report_warnings(getattr(getattr(holder, "header", None), "warnings", ()))
+    saved: Any = getattr(reply, "saved", None)
+    if getattr(saved, "warning", ""):  # one call may save several volumes
+        report_warnings([": ".join(filter(None, (saved.backup.volume, saved.warning)))])
     return reply

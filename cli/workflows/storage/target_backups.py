@@ -111,8 +111,6 @@ async def _back_up(
                 names.add(saved.backup.volume)
                 name = f"{project}/{saved.backup.volume}"
                 print(f"{name}: {format_saved(saved)}", file=context.out, flush=True)
-                if saved.warning:
-                    context.warn(f"warning: {saved.warning}")
     return names
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from dray.model import ImagePin
+from dray.scheduler.state import environment
 from dray.views import RolloutState
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.contract.docker_api.docker_cli import run_docker
@@ -105,3 +106,21 @@ async def test_a_manual_rollback_reports_rollback_started_paused_and_completed(
         for state in (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK):
             await write_rollout(made, state, 2, 3)
             assert await inspect(path) == ("web:2", "rollback_paused")
+
+
+async def test_a_scaling_has_the_schedulers_warnings(
+    listener: socket.socket, engine: EngineDouble, tmp_path: Path, monkeypatch
+) -> None:
+    """The docker CLI prints those of an update, whichever call the update becomes."""
+    build = environment.response_header
+    monkeypatch.setattr(
+        environment, "response_header", lambda *a, **k: build(*a, **{**k, "warnings": ("mind",)})
+    )
+    async with (
+        cluster() as made,
+        serving(listener, engine, [made.first.address]) as path,
+        made.client() as client,
+    ):
+        await client.apply_project(project_of(a_service("web", replicas=1)))
+        words = ("service", "scale", "--detach", "shop_web=2")
+        assert (await run_docker(path, tmp_path, *words))[2] == "mind\n"
