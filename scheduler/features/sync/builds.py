@@ -89,7 +89,9 @@ class CommitImages:
     ) -> None:
         self._api, self._sync, self._fence, self._limits = api, sync, fence, limits
         self._environment = environment = api.environment
-        self._tenant = find_tenant(environment.mirror.snapshot, sync.user)
+        snapshot = environment.mirror.snapshot
+        self._may_build = rules.may_build(find_tenant(snapshot, sync.user))
+        self._tenant = find_tenant(snapshot, sync.user, sync.project)  # a preview always has one
         self._logins = read_credentials(environment.sealer, sync).registry_logins
         self._calls = SchedulerCalls(api.app, types_pb2.RequestHeader(caller=format_caller(sync)))
         logins = {registry: login.encode() for registry, login in self._logins}
@@ -168,7 +170,7 @@ class CommitImages:
 
     async def _list_pulled(self, builds: Sequence[CommitBuild]) -> list[CommitBuild]:
         snapshot, findings = self._environment.mirror.snapshot, start_findings(self._nodes, ())
-        if not rules.may_build(self._tenant):
+        if not self._may_build:
             return [build for build in builds if build.may_pull]
 
         def is_pulled(build: CommitBuild) -> bool:
@@ -213,7 +215,7 @@ class CommitImages:
     ) -> None:
         """Build images, on one node for each platform, and store the outcome with the log."""
         services = tuple(build.step.service for build in wanted[:_SERVICES_SHOWN_MAX])
-        if not rules.may_build(self._tenant):
+        if not self._may_build:
             user = self._sync.user
             raise PermissionDenied(
                 f"{services[0]} has to be built, which the tenant {user} may not do",
