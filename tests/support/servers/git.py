@@ -2,12 +2,13 @@
 
 import base64
 import contextlib
+import json
 import os
 import ssl
 import subprocess
 import threading
 from datetime import UTC, datetime, timedelta
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from cryptography import x509
@@ -50,9 +51,13 @@ class GitRemote:
 
 class _SmartHttpHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        login = self.headers.get("Authorization", "").removeprefix("Basic ")
-        login = base64.b64decode(login).decode()
-        if self.path.startswith("/moved"):
+        scheme, _, login = self.headers.get("Authorization", "").partition(" ")
+        login = base64.b64decode(login).decode() if scheme == "Basic" else ""
+        if "/api/" in self.path:
+            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            status = self.server.api(self.path, self.headers["Authorization"], body)
+            self._respond(status, b"Location: /api/elsewhere\r\n\r\n")
+        elif self.path.startswith("/moved"):
             self._respond(301, b"Location: /shop/info/refs?service=git-upload-pack\r\n\r\n")
         elif login != f"git:{PASSWORD}":
             self._respond(403, f"Content-Type: text/plain\r\n\r\nbad login {login}".encode())
@@ -81,8 +86,11 @@ class _SmartHttpHandler(BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def serve_https(root: Path):
-    """Serve the repositories below a directory; give the base URL and the certificate."""
+def serve_https(root: Path, api=lambda *_: 404):
+    """Serve the repositories below a directory; give the base URL and the certificate.
+
+    `api` gets the path, the authorization and the body of an API call, and returns its status.
+    """
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=git")
     now, day, pem = datetime.now(UTC), timedelta(days=1), serialization.Encoding.PEM
     certificate = (
@@ -97,8 +105,10 @@ def serve_https(root: Path):
     (root / "server.pem").write_bytes(certificate + private)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(root / "server.pem")
-    with HTTPServer(("127.0.0.1", 0), _SmartHttpHandler) as server:
+    with ThreadingHTTPServer(("127.0.0.1", 0), _SmartHttpHandler) as server:
+        server.daemon_threads = False  # so that closing waits for them
         server.root, server.socket = root, context.wrap_socket(server.socket, server_side=True)
+        server.api = api
         thread = threading.Thread(target=server.serve_forever, args=(0.02,))
         thread.start()
         try:
