@@ -181,7 +181,7 @@ class SchedulerSettings(DaemonSettings):
         ADDRESS_AND_PORT,
         None,
         description="Address on which to receive the push webhooks of syncs, over plain HTTP. "
-        "Without it, syncs only poll.",
+        "Only needed if the ingress cannot serve them.",
     )
     image_cleanup_percent: int = declare(
         INTEGER,

@@ -65,7 +65,7 @@ _NEEDLESS_STATUSES: Final = (
 
 @dataclass(slots=True, weakref_slot=True)
 class _Login:
-    """What is known about the token that a sync and its previews share."""
+    """What is known about the token of a sync, or of all its previews."""
 
     api: str = ""
     failures: int = 0
@@ -80,7 +80,7 @@ class StatusReporter:
         """Report during the term of `context`."""
         self._states, self._environment, self._context = app.states, app.environment, context
         self._wakes: dict[str, asyncio.Event] = {}
-        self._logins = WeakValueDictionary[RequestId, _Login]()
+        self._logins = WeakValueDictionary[tuple[RequestId, bool], _Login]()
 
     async def run(self) -> None:
         """Start and wake the followers as the stored syncs change, until cancelled."""
@@ -107,7 +107,7 @@ class StatusReporter:
 
     async def _follow(self, sync: SyncRecord, executor: Executor) -> None:
         environment, wake = self._environment, self._wakes[sync.project]
-        login = self._logins.setdefault(sync.request_id, _Login())
+        login = self._get_login(sync)
         while True:
             wake.clear()
             try:
@@ -118,13 +118,17 @@ class StatusReporter:
                 if current is None:
                     del self._wakes[sync.project]
                     return
-                sync, login = current, self._logins.setdefault(current.request_id, _Login())
+                sync, login = current, self._get_login(current)
                 delay_s = await self._report_next(sync, login, executor)
             except Exception as error:  # noqa: BLE001 - even a bug must not stop the others
                 self._back_off(sync, login, error)
                 delay_s = login.retry_at_s - environment.clock.monotonic_s()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(wake.wait(), delay_s)
+
+    def _get_login(self, sync: SyncRecord) -> _Login:
+        # GitLab may refuse a token only on a protected branch, which must not block the previews.
+        return self._logins.setdefault((sync.request_id, sync.preview is not None), _Login())
 
     async def _report_next(
         self, sync: SyncRecord, login: _Login, executor: Executor
@@ -146,7 +150,7 @@ class StatusReporter:
                 await self._store(sync, ReportedStatus(status.commit, "", login.api))
             try:
                 await self._send(sync, status, login, executor)
-            except _ServerError:  # which is how Gitea responds to a commit that is gone
+            except _InternalServerError:  # how Gitea responds to a commit that is gone
                 if status.commit == sync.head_commit or login.failures < _LAST_ATTEMPTS_MAX:
                     raise
             login.failures = 0
@@ -196,7 +200,8 @@ class StatusReporter:
         if any(
             code >= HTTPStatus.INTERNAL_SERVER_ERROR or code in _BUSY_STATUSES for code in codes
         ):
-            raise _ServerError(message)
+            is_internal = codes == [HTTPStatus.INTERNAL_SERVER_ERROR]
+            raise _InternalServerError(message) if is_internal else Unavailable(message)
         raise PermissionDenied(message)
 
     async def _store(self, sync: SyncRecord, reported: ReportedStatus) -> None:
@@ -217,8 +222,8 @@ class StatusReporter:
             log.info("commit status not sent", project=sync.project, error=str(error))
 
 
-class _ServerError(Unavailable):
-    """The server has responded that it is busy or broken."""
+class _InternalServerError(Unavailable):
+    """The API has responded with the status 500."""
 
 
 async def _post(request: StatusRequest, addresses: list[str], tls: ssl.SSLContext) -> int:
