@@ -10,12 +10,15 @@ import pytest
 
 from dray.errors import FailedPrecondition, ResourceExhausted, Unavailable, Unimplemented
 from dray.images import MISSING_BUILD_TEXT, is_sent, project_image_name
-from dray.model import AttemptReport, AttemptState, ServiceKey
+from dray.model import AttemptReport, AttemptState, Availability, Platform, ServiceKey
 from dray.scheduler.features.images.cleanup import ImageCleanup
 from dray.scheduler.features.images.feature import ImageHandlers
 from dray.scheduler.features.sync.core.status import list_sync_symptoms
 from dray.scheduler.features.sync.worker import SyncWorker
-from dray.scheduler.store.core.keys import build_log_key
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import build_log_key, volume_key
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.interface import Put
 from dray.views import BuildState, ImageInfo, Role, SyncState, User
 from tests.contract.client.rig import DEADLINE_S, FakeRelay
 from tests.contract.sync.rig import sync_rig
@@ -219,3 +222,17 @@ async def test_a_tenants_sync_builds_only_with_the_allowance(remote, https):
         assert nodes.builds[0][1].order.has_project_images
         record = rig.snapshot.services[ServiceKey("shop", "web")]
         assert record.local_image_names == (project_image_name("shop", rig.images["web"]),)
+
+
+async def test_a_build_avoids_other_platforms_drained_nodes_and_data(remote):
+    """The other nodes would come first by their names."""
+    async with build_rig(remote, 4) as (rig, nodes):
+        made = rig.made
+        await made.register(replace(a_node(2), availability=Availability.DRAIN))
+        first = made.observed.nodes[node_id(1)]
+        arm = replace(first, info=replace(first.info, platform=Platform("linux", "arm64")))
+        made.observed = replace(made.observed, nodes={**made.observed.nodes, node_id(1): arm})
+        made.lead()
+        await made.write(Put(volume_key("db", "data"), encode(VolumePin("db", "data", node_id(3)))))
+        await rig.add(WEB)
+        assert [node for node, _ in nodes.builds] == [node_id(4)]
