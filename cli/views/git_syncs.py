@@ -8,15 +8,33 @@ from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_timestamp
+from dray.views import BuildState
 from dray.views.text import enum_name
 
 if TYPE_CHECKING:
-    from dray.views import Sync
+    from dray.views import Sync, SyncBuild
 
 
 def format_state(sync: Sync) -> str:
     """Return the state of a sync in words."""
     return sync.state.name.lower().replace("_", " ")
+
+
+def _describe_running_build(sync: Sync) -> tuple[str, ...]:
+    if (build := sync.build) is None or build.state is not BuildState.RUNNING:
+        return ()
+    return (f"building {', '.join(build.services)} of {build.commit[:8]} on {build.node}",)
+
+
+def _build_to_json(build: SyncBuild) -> object:
+    return {
+        "commit": build.commit,
+        "state": enum_name(build.state),
+        "services": list(build.services),
+        "node": build.node,
+        "started": format_timestamp(build.started_unix_s),
+        "finished": format_timestamp(build.finished_unix_s),
+    }
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +57,15 @@ class SyncsView:
                     sync.commit[:8],
                     format_age(sync.deployed_unix_s, self.now_s),
                     format_state(sync),
-                    "; ".join((*sync.problems, *sync.drift, *sync.warnings, *sync.urls)),
+                    "; ".join(
+                        (
+                            *_describe_running_build(sync),
+                            *sync.problems,
+                            *sync.drift,
+                            *sync.warnings,
+                            *sync.urls,
+                        )
+                    ),
                 )
                 for sync in self.syncs
             ),
@@ -70,6 +96,7 @@ class SyncsView:
                 "commit": sync.commit,
                 "head_commit": sync.head_commit,
                 "deployed": format_timestamp(sync.deployed_unix_s),
+                "build": sync.build and _build_to_json(sync.build),
                 "problems": list(sync.problems),
                 "drift": list(sync.drift),
                 "warnings": list(sync.warnings),
