@@ -46,6 +46,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "port-forward": "forward a local port to a container",
         "explain": "explain why a service is not running as specified",
         "events": "list what happened in the cluster, and why",
+        "metrics": "show usage and requests of the last eight days",
         "doctor": "find closed ports and missing programs on the nodes",
         "dns": "show how a node resolves a name, and why",
         "top": "show live CPU and memory usage of nodes and tasks",

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import datetime
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
-from itertools import groupby
-from typing import TYPE_CHECKING, Final, NamedTuple
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_timestamp
@@ -17,7 +16,6 @@ if TYPE_CHECKING:
     from dray.views import GetMetricsResponse, MetricHistory, MetricSeries
 
 _PEAK_RATIO_MIN: Final = 1.25  # a lower peak is not worth its space in a table
-_GAPS_SHOWN_MAX: Final = 2
 
 
 class Metric(NamedTuple):
@@ -81,28 +79,36 @@ class MetricsView:
     """A subject's metrics over time; times are local."""
 
     response: GetMetricsResponse
+    section: Literal["points", "parts", "marks"] = "points"
+
+    def list_sections(self) -> list[MetricsView]:
+        """Return a view for each table that has rows, or that says why there are none."""
+        response = self.response
+        return [
+            *[replace(self, section="points")] * bool(response.total.series or not response.parts),
+            *[replace(self, section="parts")] * bool(response.parts),
+            *[replace(self, section="marks")] * bool(response.marks),
+        ]
 
     def table(self) -> Table:
-        """Return one row per point."""
+        """Return one row for each point, part or mark."""
+        if self.section == "points":
+            return self._build_points_table()
+        return self._build_parts_table() if self.section == "parts" else self._build_marks_table()
+
+    def _build_points_table(self) -> Table:
         total, count = self.response.total, self.response.point_count
         metrics, by_name = _list_present([total]), _index_series(total)
         rows = tuple(
             (
                 _format_time(self._get_time(number)),
                 *(_format_points(m, by_name[m.name], slice(number, number + 1)) for m in metrics),
+                f"{missing} min" if (missing := total.missing_minutes[number]) else "",
             )
-            for number in range(count if metrics else 0)
+            for number in (range(_find_first_point(total), count) if metrics else ())
         )
-        columns = ("TIME", *(metric.title.upper() for metric in metrics))
-        return Table(
-            columns, rows, optional_columns=_OPTIONAL_COLUMNS, empty_text="no metrics in this range"
-        )
-
-    def list_tables(self) -> list[Table]:
-        """Return the tables of the points, the parts and the marks that have rows; at least one."""
-        points, parts, marks = self.table(), self._build_parts_table(), self._build_marks_table()
-        first = points if points.rows or not parts.rows else None
-        return [table for table in (points, parts, marks) if table.rows or table is first]
+        columns = ("TIME", *(metric.title.upper() for metric in metrics), "NO DATA")
+        return Table(columns, rows, True, _OPTIONAL_COLUMNS, empty_text="no metrics in this range")
 
     def to_json(self) -> dict[str, object]:
         """Return the series, with null for a point without data."""
@@ -144,16 +150,13 @@ class MetricsView:
         return Table(("TIME", "KIND", "SUBJECT", "WHAT"), rows, failing_cells=failing)
 
     def _describe_gaps(self, history: MetricHistory) -> str:
-        """Name the gaps after the first data; the last point may just not have begun."""
-        points = zip(*(series.values for series in history.series), strict=True)
-        gaps, start = [], 0
-        for is_gap, run in groupby(max(values) == NO_DATA for values in points):
-            end = start + len(list(run))
-            if is_gap and 0 < start < self.response.point_count - 1:
-                gaps.append(_format_range(self._get_time(start), self._get_time(end)))
-            start = end
-        more = len(gaps) - _GAPS_SHOWN_MAX
-        return ", ".join(gaps[:_GAPS_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
+        """Sum up the gaps, except for the time before the subject's first data."""
+        later = range(_find_first_point(history) + 1, self.response.point_count)
+        gaps = [number for number in later if history.missing_minutes[number]]
+        if not gaps:
+            return ""
+        minutes = sum(history.missing_minutes[number] for number in gaps)
+        return f"{minutes} min in {_format_range(*map(self._get_time, (gaps[0], gaps[-1] + 1)))}"
 
     def _get_time(self, point: int) -> float:
         return self.response.start_unix_s + point * self.response.step_s
@@ -161,6 +164,11 @@ class MetricsView:
 
 def _index_series(history: MetricHistory) -> dict[str, MetricSeries]:
     return {series.name: series for series in history.series}
+
+
+def _find_first_point(history: MetricHistory) -> int:
+    points = zip(*(series.values for series in history.series), strict=True)
+    return next(number for number, values in enumerate(points) if max(values) != NO_DATA)
 
 
 def _list_present(histories: Sequence[MetricHistory]) -> list[Metric]:
@@ -203,6 +211,7 @@ def _history_to_json(history: MetricHistory) -> dict[str, object]:
             }
             for series in history.series
         },
+        "missing_minutes": list(history.missing_minutes),
     }
 
 

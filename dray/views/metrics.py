@@ -36,6 +36,8 @@ class MetricHistory:
         route: URL of the route; empty: the history is not of a route.
         node: Name of the node; empty: the history is not of a node.
         series: One series for each metric that has data in the range.
+        missing_minutes: For each point, its past minutes without usage, or for a route without
+            request counts. This shows a gap that is shorter than a point.
     """
 
     project: str = ""
@@ -43,6 +45,7 @@ class MetricHistory:
     route: str = ""
     node: str = ""
     series: tuple[MetricSeries, ...] = ()
+    missing_minutes: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

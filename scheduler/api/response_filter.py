@@ -150,7 +150,7 @@ def _is_visible(item: Any, scope: TenantScope) -> bool:
         case "Event":
             kind = _EVENT_KIND_BY_NUMBER.get(item.kind)
             return kind is not None and scope.has_event(kind, item.subject)
-        case "Risk" | "ProjectNodes":  # a risk of the cluster concerns every project
+        case "Risk" | "ProjectNodes" | "MetricHistory" | "Mark":  # those of nodes concern everyone
             return not item.project or scope.has_project(item.project)
         case "CertificateStatus":
             return item.host in scope.hosts

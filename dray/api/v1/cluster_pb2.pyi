@@ -9436,6 +9436,7 @@ class MetricHistory(_message.Message):
     ROUTE_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     SERIES_FIELD_NUMBER: _builtins.int
+    MISSING_MINUTES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project; empty: the history is of a node or of the cluster."""
     service: _builtins.str
@@ -9448,6 +9449,12 @@ class MetricHistory(_message.Message):
     def series(self) -> _containers.RepeatedCompositeFieldContainer[Global___MetricSeries]:
         """One series for each metric that has data in the range."""
 
+    @_builtins.property
+    def missing_minutes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """For each point, its past minutes without usage, or for a route without request counts. This
+        shows a gap that is shorter than a point.
+        """
+
     def __init__(
         self,
         *,
@@ -9456,10 +9463,11 @@ class MetricHistory(_message.Message):
         route: _builtins.str = ...,
         node: _builtins.str = ...,
         series: _abc.Iterable[Global___MetricSeries] | None = ...,
+        missing_minutes: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "project", b"project", "route", b"route", "series", b"series", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_minutes", b"missing_minutes", "node", b"node", "project", b"project", "route", b"route", "series", b"series", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -9547,6 +9555,80 @@ class Mark(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Mark: _TypeAlias = Mark  # noqa: Y015
+
+@_typing.final
+class CopyMetricsRequest(_message.Message):
+    """Asks for the blocks of history that have other minutes than these."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    HOURS_FIELD_NUMBER: _builtins.int
+    MINUTES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def hours(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Hours since 1970."""
+
+    @_builtins.property
+    def minutes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """For each of `hours`: bit N is set if minute N is not wanted."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        hours: _abc.Iterable[_builtins.int] | None = ...,
+        minutes: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "hours", b"hours", "minutes", b"minutes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyMetricsRequest: _TypeAlias = CopyMetricsRequest  # noqa: Y015
+
+@_typing.final
+class CopyMetricsResponse(_message.Message):
+    """A piece of a block of history, in the format of the scheduler's files.
+    python: skip
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    HOUR_FIELD_NUMBER: _builtins.int
+    MINUTES_FIELD_NUMBER: _builtins.int
+    data: _builtins.bytes
+    """The next bytes, at most 64 KiB."""
+    hour: _builtins.int
+    """The block's hour since 1970."""
+    minutes: _builtins.int
+    """In the last piece, bit N is set if the block has minute N; 0: more pieces follow."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header; absent."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        data: _builtins.bytes = ...,
+        hour: _builtins.int = ...,
+        minutes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "header", b"header", "hour", b"hour", "minutes", b"minutes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyMetricsResponse: _TypeAlias = CopyMetricsResponse  # noqa: Y015
 
 @_typing.final
 class ListStorageRequest(_message.Message):

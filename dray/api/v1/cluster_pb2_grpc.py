@@ -410,6 +410,11 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsResponse.FromString,
                 _registered_method=True)
+        self.CopyMetrics = channel.unary_stream(
+                '/dray.api.v1.ClusterService/CopyMetrics',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyMetricsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyMetricsResponse.FromString,
+                _registered_method=True)
         self.ExplainDns = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ExplainDns',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ExplainDnsRequest.SerializeToString,
@@ -1354,6 +1359,13 @@ class ClusterServiceServicer:
 
     def GetMetrics(self, request, context):
         """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CopyMetrics(self, request, context):
+        """For other schedulers: sends the recorded history that they lack. The leader keeps sending.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2313,6 +2325,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.GetMetrics,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsResponse.SerializeToString,
+            ),
+            'CopyMetrics': grpc.unary_stream_rpc_method_handler(
+                    servicer.CopyMetrics,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyMetricsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyMetricsResponse.SerializeToString,
             ),
             'ExplainDns': grpc.unary_unary_rpc_method_handler(
                     servicer.ExplainDns,
@@ -4751,6 +4768,33 @@ class ClusterService:
             '/dray.api.v1.ClusterService/GetMetrics',
             dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CopyMetrics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/CopyMetrics',
+            dray_dot_api_dot_v1_dot_cluster__pb2.CopyMetricsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.CopyMetricsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -215,6 +215,8 @@ class ClusterServiceStub:
     """Returns what a node and the slots on it have used in the last hour."""
     GetMetrics: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetMetricsRequest, _cluster_pb2.GetMetricsResponse]
     """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile."""
+    CopyMetrics: _grpc.UnaryStreamMultiCallable[_cluster_pb2.CopyMetricsRequest, _cluster_pb2.CopyMetricsResponse]
+    """For other schedulers: sends the recorded history that they lack. The leader keeps sending."""
     ExplainDns: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ExplainDnsRequest, _cluster_pb2.ExplainDnsResponse]
     """Says what a node's DNS answers for a name, and why."""
     StreamLogs: _grpc.UnaryStreamMultiCallable[_cluster_pb2.StreamLogsRequest, _cluster_pb2.StreamLogsResponse]
@@ -557,6 +559,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Returns what a node and the slots on it have used in the last hour."""
     GetMetrics: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetMetricsRequest, _cluster_pb2.GetMetricsResponse]  # type: ignore[assignment]
     """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile."""
+    CopyMetrics: _aio.UnaryStreamMultiCallable[_cluster_pb2.CopyMetricsRequest, _cluster_pb2.CopyMetricsResponse]  # type: ignore[assignment]
+    """For other schedulers: sends the recorded history that they lack. The leader keeps sending."""
     ExplainDns: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ExplainDnsRequest, _cluster_pb2.ExplainDnsResponse]  # type: ignore[assignment]
     """Says what a node's DNS answers for a name, and why."""
     StreamLogs: _aio.UnaryStreamMultiCallable[_cluster_pb2.StreamLogsRequest, _cluster_pb2.StreamLogsResponse]  # type: ignore[assignment]
@@ -1346,6 +1350,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetMetricsResponse, _abc.Awaitable[_cluster_pb2.GetMetricsResponse]]:
         """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile."""
+
+    @_abc_1.abstractmethod
+    def CopyMetrics(
+        self,
+        request: _cluster_pb2.CopyMetricsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.CopyMetricsResponse], _abc.AsyncIterator[_cluster_pb2.CopyMetricsResponse]]:
+        """For other schedulers: sends the recorded history that they lack. The leader keeps sending."""
 
     @_abc_1.abstractmethod
     def ExplainDns(

@@ -71,7 +71,7 @@ from dray.scheduler.planning.reconcile.inputs.observed import (
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
 from dray.scheduler.planning.wall_clock import UNSET_CLOCK, ObservedAttempt
-from dray.scheduler.state.core.traffic import TrafficAggregator
+from dray.scheduler.state.core.traffic import RATE_WINDOW_S, TrafficAggregator
 from dray.scheduler.store.core.planner_time import NO_TIME, PlannerTime
 from dray.utils.sharded_map import ShardedMap
 from dray.views import EntryReport, FloatingReport, Orphan
@@ -536,6 +536,8 @@ class Observations:
         return node
 
     def _mark_connected(self, node_id: NodeId, node: NodeState, now_s: float) -> None:
+        if (self.disconnected_for_s(node_id, now_s) or 0.0) > RATE_WINDOW_S:
+            self.traffic.note_long_absence(node_id)
         if node.stream.kind is not StreamKind.NONE or now_s - self._term_started_s > WARMUP_MAX_S:
             node.reconnected_at_s = now_s
         self.zones.record_contact(node_id, now_s)

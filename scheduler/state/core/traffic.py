@@ -133,6 +133,8 @@ class TrafficAggregator:
         self._buckets: deque[_Bucket] = deque()
         self._cached_rates = TrafficRates()
         self._rates_computed_at_s = 0.0
+        self._new_requests: dict[RouteKey, RequestStats] = {}
+        self._returned_nodes: set[NodeId] = set()
 
     def add_report(self, node_id: NodeId, routes: Iterable[RouteRequests], now_s: float) -> None:
         """Add what a node has counted since its last report."""
@@ -142,6 +144,8 @@ class TrafficAggregator:
         is_first = (
             node_id not in self._last_totals_by_node
         )  # it begins with all that it has counted
+        is_first |= node_id in self._returned_nodes
+        self._returned_nodes.discard(node_id)
         known = self._last_totals_by_node.setdefault(node_id, {})
         for route in routes:
             total = RequestStats(
@@ -205,9 +209,19 @@ class TrafficAggregator:
         self._rates_computed_at_s = now_s
         return self._cached_rates
 
+    def take_new_requests(self) -> dict[RouteKey, RequestStats]:
+        """Return the requests that were reported since the last call."""
+        taken, self._new_requests = self._new_requests, {}
+        return taken
+
+    def note_long_absence(self, node_id: NodeId) -> None:
+        """Keep a node's next report out of the rates: it has the requests of all that time."""
+        self._returned_nodes.add(node_id)
+
     def forget_node(self, node_id: NodeId) -> None:
         """Forget a node that was removed; what it has counted stays in the sums."""
         self._last_totals_by_node.pop(node_id, None)
+        self._returned_nodes.discard(node_id)
 
     def _add_to_bucket(self, counted: RouteRequests, new: RequestStats, now_s: float) -> None:
         """Add new requests to the current time bucket."""
@@ -217,6 +231,8 @@ class TrafficAggregator:
                 self._buckets.popleft()
         bucket, key = self._buckets[-1], (counted.service, counted.url)
         bucket.routes[key] = bucket.routes.get(key, RequestStats()).plus(new)
+        self._new_requests[key] = self._new_requests.get(key, RequestStats()).plus(new)
+        _evict_oldest(self._new_requests, TRACKED_ENTRIES_MAX)
         if counted.task_id is not None:
             bucket.tasks[counted.task_id] += new.requests
             if new.failures:

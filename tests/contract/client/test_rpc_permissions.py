@@ -51,7 +51,7 @@ TABLE = {
     "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "
     "ListProtectedVolumes ListReplicatedVolumes ListProblems ListRisks ListReleases Wait "
     "GetBuildLog "
-    "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
+    "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory GetMetrics": (
         f"{READERS} tenant"
     ),
     "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade CheckDrain "
@@ -62,7 +62,7 @@ TABLE = {
     "GetProtection": READERS,
     "ListDnsNames": READERS,
     "AddDnsNames RemoveDnsNames": "admin",
-    "UpdateProtection": "admin",
+    "UpdateProtection CopyMetrics": "admin",
     "ApplyProject ApplyLargeProject RemoveProject GetConfig ScaleServices RevertService": (
         f"{WRITERS} admin-task deployer-task"
     ),

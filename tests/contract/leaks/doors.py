@@ -28,6 +28,7 @@ from tests.support.fakes.recording_engine import EngineDouble
 RESPONDING_RPCS = """
     ApplyCompose ApplyLargeProject ApplyProject CheckDrain CheckPermissions ControlServices Deploy
     DiffRevisions ExplainService GetAuthority GetClusterInfo GetConfig GetIngress GetLargeProject
+    GetMetrics CopyMetrics
     GetNode GetProject GetProtection GetRebalancing GetReboot GetSecretsKeys GetService GetStatus
     GetSupportReport GetTakeover GetTask GetUpgrade GetUsageHistory GetWeb InspectData InspectImages
     ListAlertTargets ListBackupTargets ListComposeProjects ListDeployKeys ListDnsNames ListEvents
@@ -74,6 +75,7 @@ ARGUMENTS_BY_COMMAND = {
     "diff": "shop/web",
     "explain": "shop/worker",
     "logs": "shop/worker",
+    "metrics": "shop/worker",
     "port": "shop/web",
     "top": "--once",
     "compose": "ps --all --format json",
@@ -126,6 +128,7 @@ def _list_own_fields(cluster):
         "CheckDrain": {"nodes": "n1"},
         "ControlServices": {"action": ServiceAction.RESTART.value, "services": "worker"},
         "GetConfig": {"config": "page"},
+        "GetMetrics": {"node": ""},
         "SetAlertTarget": {"url": f"http://{cluster.server}/{Planted.ALERT_URL}/new"},
         "SetSecret": {"key": "first", "content": Planted.SECRET.encode()},
         "SetSync": {"replace": True},

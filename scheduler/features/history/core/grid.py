@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from itertools import chain, count
 from typing import Final, NamedTuple
 
 from dray.errors import InvalidRequest
@@ -29,6 +30,16 @@ class Grid(NamedTuple):
         """The first minute after the last point."""
         return self.start_minute + self.step_minutes * self.point_count
 
+    def coarsen(self, points_max: int, step_min_minutes: int = 1) -> Grid:
+        """Return the finest grid that covers this one with at most `points_max` >= 2 points."""
+        first, end = self.start_minute, self.end_minute
+        grids = (
+            Grid(first - first % step, step, math.ceil(end / step) - first // step)
+            for step in chain(_STEPS_MINUTES, count(_DAY_MINUTES, _DAY_MINUTES))
+            if step >= max(step_min_minutes, self.step_minutes)
+        )
+        return next(grid for grid in grids if grid.point_count <= points_max)
+
 
 def choose_grid(since_unix_s: float, until_unix_s: float, points_max: int, now_s: float) -> Grid:
     """Return the finest grid that covers a range; the arguments are `GetMetricsRequest`'s.
@@ -46,9 +57,4 @@ def choose_grid(since_unix_s: float, until_unix_s: float, points_max: int, now_s
     if not 2 <= points_max <= POINTS_MAX:
         raise InvalidRequest(f"the number of points must be from 2 to {POINTS_MAX}")
     first, end = int(since_s // 60), math.ceil(until_s / 60)
-    days = range(_DAY_MINUTES, end - first + 2 * _DAY_MINUTES, _DAY_MINUTES)
-    grids = (
-        Grid(first - first % step, step, math.ceil(end / step) - first // step)
-        for step in (*_STEPS_MINUTES, *days)
-    )
-    return next(grid for grid in grids if grid.point_count <= points_max)
+    return Grid(first, 1, end - first).coarsen(points_max)

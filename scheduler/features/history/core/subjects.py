@@ -17,3 +17,10 @@ class Subject(NamedTuple):
     service: str = ""
     route: str = ""
     node: str = ""
+
+    @property
+    def parent(self) -> Subject:
+        """What this is a part of."""
+        if self.route:
+            return Subject(self.project, self.service)
+        return Subject(self.project) if self.service else Subject()

@@ -1,0 +1,189 @@
+"""Encodes, reads and merges blocks: the rows and marks of some minutes of one hour.
+
+A block is never changed. It is a header with the sizes of the first two sections, and then:
+
+1. The marks, compressed, as one JSON list per line.
+2. The index, compressed: a sorted line of JSON for each `RowKey`, with the summary of its rows.
+3. The rows of each key that has several, compressed separately.
+
+So a graph of hours reads only the indexes, and one of minutes only its own rows. The checksums of
+the compression detect damage.
+"""
+
+from __future__ import annotations
+
+import heapq
+import io
+import json
+import struct
+import zlib
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import astuple
+from itertools import groupby
+from operator import itemgetter
+from typing import IO, Final, NamedTuple
+
+from dray.scheduler.features.history.core.marks import NODE
+from dray.scheduler.features.history.core.rows import Row, RowKey, Summary
+from dray.scheduler.features.history.core.subjects import Subject
+from dray.views import Mark
+
+HOUR_MINUTES: Final = 60
+ALL_MINUTES: Final = (1 << HOUR_MINUTES) - 1
+MARKS_MAX: Final = 300  # of one block
+_HEADER: Final = struct.Struct("<II")
+_SECTION_BYTES_MAX: Final = 256 << 20
+_encode_json: Final = json.JSONEncoder(separators=(",", ":")).encode
+
+
+class BlockId(NamedTuple):
+    """The time that a block covers.
+
+    Attributes:
+        hour: Hours since 1970.
+        minutes: Bit N is set if it has minute N of that hour.
+    """
+
+    hour: int
+    minutes: int
+
+    @classmethod
+    def of_minute(cls, minute: int) -> BlockId:
+        """Return the id of one minute since 1970."""
+        return cls(minute // HOUR_MINUTES, 1 << minute % HOUR_MINUTES)
+
+
+class DamagedBlock(Exception):
+    """A block is not as it was written."""
+
+    def __init__(self, block_id: BlockId) -> None:
+        super().__init__(f"the history of hour {block_id.hour} is damaged")
+        self.block_id = block_id
+
+
+class Block:
+    """Reads a block; every method raises `DamagedBlock`, and the errors of its file."""
+
+    def __init__(self, block_id: BlockId, file: IO[bytes]) -> None:
+        self.id = block_id
+        self._file = file
+        header = file.read(_HEADER.size)
+        if len(header) < _HEADER.size:
+            raise DamagedBlock(block_id)
+        self._marks_bytes, self._index_bytes = _HEADER.unpack(header)
+
+    def read_marks(self, *, only_of_nodes: bool = False) -> Iterator[Mark]:
+        """Yield the marks."""
+        for line in self._read_section(0, self._marks_bytes).splitlines():
+            if not only_of_nodes or f',"{NODE}",'.encode() in line:
+                yield Mark(*json.loads(line))
+
+    def read_index(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield each key with its entry, both still encoded, since a query skips most of them."""
+        for line in io.BytesIO(self._read_section(self._marks_bytes, self._index_bytes)):
+            key, _, entry = line.partition(b"\t")
+            yield key, entry
+
+    def read_rows(self, entry: bytes, skipped: int = 0) -> Iterator[tuple[int, Row]]:
+        """Yield an entry's rows with their minutes of the hour, except the `skipped` minutes."""
+        minutes, sums, *rest = json.loads(entry.decode())
+        if not rest:
+            if minutes & ~skipped:
+                yield minutes.bit_length() - 1, sums
+            return
+        columns = json.loads(self._read_rows_section(*rest[1:]))
+        present = (minute for minute in range(HOUR_MINUTES) if minutes >> minute & 1)
+        for minute, row in zip(present, zip(*columns, strict=True), strict=True):
+            if not skipped >> minute & 1:
+                yield minute, row
+
+    def verify(self) -> None:
+        """Check all checksums."""
+        self._read_section(0, self._marks_bytes)
+        for _, entry in self.read_index():
+            if place := json.loads(entry)[3:]:
+                self._read_rows_section(*place)
+
+    def _read_rows_section(self, offset: int, size_bytes: int) -> bytes:
+        return self._read_section(self._marks_bytes + self._index_bytes + offset, size_bytes)
+
+    def _read_section(self, offset: int, size_bytes: int) -> bytes:
+        if size_bytes > _SECTION_BYTES_MAX:
+            raise DamagedBlock(self.id)
+        self._file.seek(_HEADER.size + offset)
+        try:
+            return zlib.decompress(self._file.read(size_bytes))
+        except zlib.error as error:
+            raise DamagedBlock(self.id) from error
+
+
+def decode_key(encoded: bytes) -> RowKey:
+    """Return the key of an index line."""
+    table, subject, created_unix_s = json.loads(encoded)
+    return RowKey(table, Subject(*subject), created_unix_s)
+
+
+def decode_summary(entry: bytes) -> Summary:
+    """Return the summary of all rows of an index line."""
+    minutes, sums, *rest = json.loads(entry.decode())
+    return Summary(minutes.bit_count(), sums, rest[0] if rest else sums)
+
+
+def encode_block(rows: Mapping[RowKey, Mapping[int, Row]], marks: Iterable[Mark]) -> bytes:
+    """Return a block of rows by their minutes of the hour."""
+    by_key = ((_encode_json(key).encode(), by_minute) for key, by_minute in rows.items())
+    return _encode(sorted(by_key, key=itemgetter(0)), marks)
+
+
+def list_skipped(ids: Iterable[BlockId]) -> Iterator[tuple[BlockId, int]]:
+    """Yield each block with the minutes that an earlier one has, so that none counts twice."""
+    covered: Counter[int] = Counter()
+    for block_id in sorted(ids, key=lambda item: (item.hour, -item.minutes.bit_count(), item)):
+        yield block_id, covered[block_id.hour] & block_id.minutes
+        covered[block_id.hour] |= block_id.minutes
+
+
+def merge_blocks(blocks: Sequence[Block]) -> bytes:
+    """Return one block with the content of several of the same hour."""
+    skipped = dict(list_skipped(block.id for block in blocks))
+
+    def list_entries(block: Block) -> Iterator[tuple[bytes, bytes, Block]]:
+        return ((key, entry, block) for key, entry in block.read_index())
+
+    def merge_rows() -> Iterator[tuple[bytes, Mapping[int, Row]]]:
+        entries = heapq.merge(*map(list_entries, blocks), key=itemgetter(0))
+        for key, group in groupby(entries, itemgetter(0)):
+            rows = (row for _, e, block in group for row in block.read_rows(e, skipped[block.id]))
+            if by_minute := dict(rows):
+                yield key, by_minute
+
+    return _encode(merge_rows(), (mark for block in blocks for mark in block.read_marks()))
+
+
+def _encode(rows: Iterable[tuple[bytes, Mapping[int, Row]]], marks: Iterable[Mark]) -> bytes:
+    index, sections = bytearray(), bytearray()
+    for key, by_minute in rows:
+        minutes = sum(1 << minute for minute in by_minute)
+        if len(by_minute) == 1:
+            entry: tuple[object, ...] = (minutes, *by_minute.values())
+        else:
+            columns = list(zip(*(row for _, row in sorted(by_minute.items())), strict=True))
+            section = zlib.compress(_encode_json(columns).encode())
+            summary = list(map(sum, columns)), list(map(max, columns))
+            entry = (minutes, *summary, len(sections), len(section))
+            sections += section
+        index += b"%b\t%b\n" % (key, _encode_json(entry).encode())
+    lines = "\n".join(_encode_json(astuple(mark)) for mark in _limit_marks(marks))
+    first, second = zlib.compress(lines.encode()), zlib.compress(index)
+    return b"".join((_HEADER.pack(len(first), len(second)), first, second, sections))
+
+
+def _limit_marks(marks: Iterable[Mark]) -> list[Mark]:
+    """Drop the most repeated ones, so that a job that runs every minute displaces no release."""
+    counts: Counter[tuple[str, str, bool]] = Counter()
+    ranks: dict[Mark, tuple[int, bool]] = {}
+    for mark in dict.fromkeys(marks):
+        counts[group := (mark.kind, mark.subject, mark.is_failure)] += 1
+        ranks[mark] = (0 if mark.kind == NODE else counts[group], not mark.is_failure)
+    return sorted(ranks, key=ranks.__getitem__)[:MARKS_MAX]

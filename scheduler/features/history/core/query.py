@@ -1,0 +1,153 @@
+"""Reads the series of a subject and its parts from blocks."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from itertools import chain
+from operator import add
+from typing import Final
+
+from dray.scheduler.features.history.core.blocks import (
+    HOUR_MINUTES,
+    Block,
+    decode_key,
+    decode_summary,
+)
+from dray.scheduler.features.history.core.grid import Grid
+from dray.scheduler.features.history.core.rows import (
+    COLUMNS_BY_TABLE,
+    P95,
+    REQUESTS,
+    USAGE,
+    RowKey,
+    Summary,
+    compute_p95_s,
+)
+from dray.scheduler.features.history.core.subjects import Subject
+from dray.views import MetricHistory, MetricSeries
+from dray.views.metrics import NO_DATA
+
+PARTS_MAX: Final = 2_000
+PART_POINTS_MAX: Final = 12_500  # of all parts together: 1.6 MB in a response
+PART_MINUTES_MAX: Final = 50_000  # beyond it, parts are read from the summaries of hours
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """What a caller asks for.
+
+    Attributes:
+        subject: A route is found under every service that has had it.
+        own_projects: For a caller who sees only some projects, when each was created: an earlier
+            project of its name may have been another owner's. None: the caller sees all.
+    """
+
+    subject: Subject
+    with_parts: bool = False
+    own_projects: Mapping[str, float] | None = None
+
+    def match(self, key: RowKey) -> Subject | None:
+        """Return the subject or part that a key's rows belong to; None: they are not wanted."""
+        found, own = key.subject, self.own_projects
+        if key.table not in COLUMNS_BY_TABLE:
+            return None
+        if found.project and own is not None and own.get(found.project) != key.created_unix_s:
+            return None
+        if found == self.subject or (
+            found.route and found._replace(service=self.subject.service) == self.subject
+        ):
+            return self.subject
+        return found if self.with_parts and found.parent == self.subject else None
+
+
+def coarsen_for_parts(grid: Grid, part_count: int) -> Grid:
+    """Return a grid on which the parts fit into a response, and are read in under a second."""
+    part_count = max(1, min(part_count, PARTS_MAX))
+    is_long = part_count * (grid.end_minute - grid.start_minute) > PART_MINUTES_MAX
+    return grid.coarsen(PART_POINTS_MAX // part_count, HOUR_MINUTES if is_long else 1)
+
+
+class SeriesReader:
+    """Collects the points of a query, one block at a time.
+
+    Attributes:
+        parts: The parts that were found, at most one more than `PARTS_MAX`.
+    """
+
+    def __init__(self, query: Query) -> None:
+        self.parts: set[Subject] = set()
+        self._query = query
+        self._matches: dict[bytes, tuple[Subject, str] | None] = {}
+        self._points: defaultdict[tuple[Subject, str], dict[int, Summary]] = defaultdict(dict)
+
+    def find_parts(self, block: Block) -> None:
+        """Add the parts that a block has to `parts`."""
+        for key, _ in block.read_index():
+            if key not in self._matches:
+                self._match(key)
+
+    def add_block(self, block: Block, skipped: int, grid: Grid) -> None:
+        """Add a block's rows, except those of the `skipped` minutes of its hour."""
+        offset = block.id.hour * HOUR_MINUTES - grid.start_minute
+        is_one_point = grid.step_minutes % HOUR_MINUTES == 0 and not skipped
+        for key, entry in block.read_index():
+            match = self._matches[key] if key in self._matches else self._match(key)
+            if match is None:
+                continue
+            points = self._points[match]
+            if is_one_point:
+                _add_summary(points, offset // grid.step_minutes, decode_summary(entry))
+                continue
+            for minute, row in block.read_rows(entry, skipped):
+                number = (offset + minute) // grid.step_minutes
+                if 0 <= number < grid.point_count:
+                    _add_summary(points, number, Summary(1, row, row))
+
+    def build_history(self, subject: Subject, grid: Grid, now_minute: int) -> MetricHistory:
+        """Return the series of the subject or of one of its parts."""
+        tables = {table: self._points.get((subject, table), {}) for table in COLUMNS_BY_TABLE}
+        series = (_build_series(table, tables[table], grid.point_count) for table in tables)
+        points, step = tables[USAGE] or tables[REQUESTS], grid.step_minutes
+        missing = (
+            min(step, now_minute - start) - (points[number].row_count if number in points else 0)
+            for number, start in enumerate(range(grid.start_minute, grid.end_minute, step))
+        )
+        return MetricHistory(*subject, tuple(chain(*series)), tuple(max(0, n) for n in missing))
+
+    def _match(self, encoded: bytes) -> tuple[Subject, str] | None:
+        key = decode_key(encoded)
+        subject = self._query.match(key)
+        if subject is not None and subject != self._query.subject and subject not in self.parts:
+            if len(self.parts) > PARTS_MAX:
+                subject = None
+            else:
+                self.parts.add(subject)
+        match = self._matches[encoded] = None if subject is None else (subject, key.table)
+        return match
+
+
+def _add_summary(points: dict[int, Summary], number: int, new: Summary) -> None:
+    if (known := points.get(number)) is not None:
+        sums = list(map(add, known.sums, new.sums, strict=True))
+        peaks = [a if a > b else b for a, b in zip(known.peaks, new.peaks, strict=True)]
+        new = Summary(known.row_count + new.row_count, sums, peaks)
+    points[number] = new
+
+
+def _build_series(table: str, points: Mapping[int, Summary], count: int) -> Iterator[MetricSeries]:
+    columns = COLUMNS_BY_TABLE[table]
+    for column, (name, unit) in enumerate(columns):
+        values, peaks = [NO_DATA] * count, [NO_DATA] * count
+        for number, (row_count, sums, highest) in points.items():
+            # Percentiles cannot be averaged, but their histograms can be added.
+            value = (
+                compute_p95_s(sums[len(columns) :])
+                if name == P95
+                else sums[column] * unit / row_count
+            )
+            if value is not None:
+                values[number], peaks[number] = value, max(value, float(highest[column] * unit))
+        if max(values) != NO_DATA:
+            yield MetricSeries(name, tuple(values), tuple(peaks))
