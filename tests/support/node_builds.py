@@ -85,8 +85,6 @@ class BuildRelay:
 def make_queue(runtime: object, directory: Path, **settings: Any) -> BuildQueue:
     """Return the builds of a node that keeps its files in a directory."""
     places = {"data_dir": directory / "data", "run_dir": directory / "run"}
-    for place in places.values():
-        place.mkdir(parents=True, exist_ok=True)
     chosen = NodeSettings(scheduler=(), name="host1", advertise="127.0.0.1", **places, **settings)
     node = SimpleNamespace(settings=chosen, runtime=runtime, clock=SystemClock(), log=Mock())
     return BuildQueue(cast("Any", node))

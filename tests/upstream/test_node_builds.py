@@ -15,6 +15,7 @@ import pytest
 
 from dray.cluster.builds import BuildOrder
 from dray.node.runtime.docker.adapter import DockerRuntime
+from dray.utils.polling import poll_blocking
 from tests.lab import Host, Lab, releases, upstream
 from tests.support.node_builds import ROOT, make_order, make_step, pack
 
@@ -71,7 +72,10 @@ def check_nothing_is_left(host: Host) -> None:
     assert not host.exec(["find", "/sys/fs/cgroup", *groups]).stdout
     assert not re.findall("sleep 77|docker build", host.exec(["ps", "-eo", "args"]).stdout)
     assert not host.docker.images.list("dray.invalid/build")
-    assert not host.docker.containers.list(all=True)
+    attempts = poll_blocking(
+        0.1, 30.0
+    )  # the legacy builder removes its container in the background
+    assert any(not host.docker.api.containers(all=True) for _ in attempts)
 
 
 def test_an_image_is_built_on_another_without_moving_a_tag(host: Host) -> None:
@@ -85,7 +89,7 @@ def test_an_image_is_built_on_another_without_moving_a_tag(host: Host) -> None:
     files: dict[str, str | Path] = {
         "base/Dockerfile": f"{BASE}RUN echo base >/base\n",
         "Dockerfile": "FROM shop-base AS app\nARG V\nCOPY . /app\nRUN echo $V >/v\nFROM scratch",
-        ".dockerignore": "base\nDockerfile",
+        ".dockerignore": "base\nDockerfile\n.dockerignore",
         "link": Path("/etc/hostname"),
     }
     _, result = build(host, order, files)
@@ -116,7 +120,7 @@ def test_secrets_reach_the_step_but_not_the_log(host: Host, builder: str) -> Non
     if builder == "legacy":
         assert "install docker-buildx" in result["problem"]
     else:
-        assert "got *** *** plain" in output
+        assert "got (hidden) (hidden) plain" in output
         assert "-value" not in output
 
 

@@ -2,7 +2,7 @@
 
 BuildKit has no such limits. Since Docker 23 it runs a step below `--cgroup-parent`, where limits
 hold from the start. Docker 20.10 and old `# syntax=` frontends ignore that flag, so the groups that
-they use are limited as they appear. Those may belong to a user's own build, and are never killed.
+they use are limited as they appear. Those may belong to a user's own build, which keeps running.
 """
 
 from __future__ import annotations
@@ -71,18 +71,21 @@ class BuildCgroups:
         return errno.EBUSY not in errors
 
     async def release(self, clock: Clock) -> None:
-        """Kill what is left in dray's own group, and remove the groups with their limits."""
+        """Kill the steps that are left, and remove the groups with their limits."""
         async for _ in poll(clock, _RELEASE_INTERVAL_S, _RELEASE_TIMEOUT_S):
             if await asyncio.to_thread(self._remove_groups):
                 return
 
     def _remove_groups(self) -> bool:
         """Return whether no step runs any more."""
-        for pid in _list_processes([path / GROUP_NAME for path in self._hierarchies]):
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
         groups = self._list_groups()
-        if _list_processes(groups):
+        own = _list_processes([path / GROUP_NAME for path in self._hierarchies])
+        for pid in (pids := _list_processes(groups)):
+            with contextlib.suppress(ProcessLookupError, FileNotFoundError):
+                # A step that init has adopted has lost its engine, so nothing waits for it.
+                if pid in own or b"\nPPid:\t1\n" in (self._proc / f"{pid}/status").read_bytes():
+                    os.kill(pid, signal.SIGKILL)
+        if pids:
             return False
         # runc creates the own group in every hierarchy of cgroup v1.
         for group in {*groups, *(() if self._is_v2 else self._root.glob(f"*/{GROUP_NAME}"))}:

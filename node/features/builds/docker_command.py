@@ -118,7 +118,7 @@ async def find_docker_command(
     Raises:
         Unavailable: It has no `docker` command.
     """
-    if shutil.which("docker") is None:
+    if await asyncio.to_thread(shutil.which, "docker") is None:
         raise Unavailable(
             f"{settings.name} cannot build: it has no docker command",
             hint=await asyncio.to_thread(describe_remedy, "docker"),

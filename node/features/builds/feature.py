@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 import shutil
-import tempfile
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -45,21 +44,21 @@ class BuildQueue:
         self._turn = asyncio.Lock()
         self._has_built = asyncio.Event()
         self._has_filled_disk = False
-        self._directories: set[Path] = set()
+        self._names: set[str] = set()  # of the directories in use
 
     async def serve(self, relay: Relay, order: BuildOrder) -> None:
         """Receive a commit's files and build its images, until the leader ends the relay."""
-        directories: list[Path] = []
+        name = secrets.token_hex(8)
+        directories = [parent / name for parent in self._parents]
+        self._names.add(name)
         try:
-            for parent in self._parents:
-                directories.append(_make_directory(parent))
-                self._directories.add(directories[-1])
-            await self._build(relay, order, *directories)
+            files, config = await asyncio.to_thread(_make_directories, directories)
+            await self._build(relay, order, files, config)
         except OSError as error:
             raise Unavailable(f"{self._settings.name} cannot build: {error}") from error
         finally:
             await asyncio.to_thread(_remove_directories, directories)
-            self._directories.difference_update(directories)
+            self._names.remove(name)
 
     async def _build(self, relay: Relay, order: BuildOrder, files: Path, config: Path) -> None:
         node, settings = self._node, self._settings
@@ -114,20 +113,23 @@ class BuildQueue:
         """Remove the files, processes and tag of a build that a crash has interrupted."""
         with log_failure(self._node.log, "leftovers of a build not removed", OSError):
             async with self._turn:
-                find = partial(strict_path.glob, pattern="*")
-                found = await asyncio.to_thread(
-                    lambda: {path.resolve() for parent in self._parents for path in find(parent)}
-                )
-                if leftovers := list(found - self._directories):
-                    await BuildCgroups().release(self._node.clock)
+                found = await asyncio.to_thread(_list_directories, self._parents)
+                if leftovers := [path for path in found if path.name not in self._names]:
+                    groups = await asyncio.to_thread(BuildCgroups)
+                    await groups.release(self._node.clock)
                     await self._remove_tag()
                     await asyncio.to_thread(_remove_directories, leftovers)
                     self._has_built.set()
 
 
-def _make_directory(parent: Path) -> Path:
-    parent.mkdir(mode=0o700, exist_ok=True)
-    return Path(tempfile.mkdtemp(dir=parent)).resolve()
+def _make_directories(directories: list[Path]) -> list[Path]:
+    for directory in directories:
+        directory.mkdir(mode=0o700, parents=True)
+    return [directory.resolve() for directory in directories]
+
+
+def _list_directories(parents: tuple[Path, ...]) -> list[Path]:
+    return [path for parent in parents for path in strict_path.glob(parent, "*")]
 
 
 def _remove_directories(directories: list[Path]) -> None:

@@ -24,6 +24,7 @@ COMMIT_DIRECTORY: Final = "commit"
 # tar writes neither above its directory nor through a link that leaves it. Files get the current
 # time, as in a checkout: BuildKit takes a file with a known size and time for unchanged.
 _TAR_COMMAND: Final = ("tar", "-x", "-m", "-f", "-", "--no-same-owner", "--no-same-permissions")
+_DISK_CHECK_BYTES: Final = 1_048_576
 _UMASK: Final = 0o022
 _NAMED_CONTEXT_PREFIXES: Final = ("docker-image://", "service:")
 
@@ -35,14 +36,21 @@ async def unpack_commit(archive: AsyncIterator[bytes], directory: Path) -> None:
         InvalidRequest: The archive is malformed.
         ResourceExhausted: The disk is nearly full.
     """
-    root, disk = directory / COMMIT_DIRECTORY, DiskGuard([str(directory)])
-    root.mkdir()
-    root.chmod(0o755)  # `COPY .` may give it to the image
-    command = await asyncio.to_thread(wrap_as_helper, _TAR_COMMAND, is_bulk=False)
+    root = directory / COMMIT_DIRECTORY
+
+    def prepare() -> tuple[DiskGuard, tuple[str, ...]]:
+        root.mkdir()
+        root.chmod(0o755)  # `COPY .` may give it to the image
+        return DiskGuard([str(directory)]), wrap_as_helper(_TAR_COMMAND, is_bulk=False)
+
+    disk, command = await asyncio.to_thread(prepare)
+    unchecked_bytes = 0
     environment = {"PATH": os.pathsep.join(os.get_exec_path())}
     async with await Worker.start(command, cwd=str(root), umask=_UMASK, env=environment) as tar:
         async for chunk in archive:
-            disk.check()
+            if (unchecked_bytes := unchecked_bytes + len(chunk)) > _DISK_CHECK_BYTES:
+                unchecked_bytes = 0
+                await asyncio.to_thread(disk.check)
             with contextlib.suppress(ConnectionError):  # tar has exited; its status tells why
                 if not tar.stdin.is_closing():
                     tar.stdin.write(chunk)

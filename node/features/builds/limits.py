@@ -31,7 +31,7 @@ class DiskFull(ResourceExhausted):
 
 
 class DiskGuard:
-    """Watches the free space of the disks that a build writes to; Docker has no quota for it."""
+    """Watches the free space of the disks that a build writes to; Docker has no quota. Blocks."""
 
     def __init__(self, paths: Iterable[str], growth_bytes_max: int | None = None) -> None:
         self._initial = [disk for disk in map(read_disk, paths) if disk.total_bytes]
@@ -74,7 +74,8 @@ async def limit_build(
     paths = [engine.data_root, str(settings.data_dir)]
     if engine.images_in_containerd:
         paths.append(await asyncio.to_thread(find_containerd_root))
-    disk, groups = await asyncio.to_thread(DiskGuard, paths, settings.build_disk), BuildCgroups()
+    disk = await asyncio.to_thread(DiskGuard, paths, settings.build_disk)
+    groups = await asyncio.to_thread(BuildCgroups)
     memory_bytes = settings.build_memory or await asyncio.to_thread(_measure_spare_memory)
     oom_kills = await asyncio.to_thread(_count_oom_kills)
     out_of_memory = ResourceExhausted(

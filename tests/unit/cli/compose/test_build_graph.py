@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+from dray.compose import Build
 from dray.deploy.deployment import Deployment
 from dray.deploy.files import FileSelection
-from dray.deploy.images.build_graph import list_base_images
+from dray.deploy.images.build_graph import list_base_images, replace_bases
 from dray.deploy.options import DeployOptions
 
 OLD, NEW = "sha256:" + "1" * 64, "sha256:" + "2" * 64
@@ -38,3 +39,20 @@ def test_a_base_is_built_first_however_it_is_spelled(tmp_path):
     services = "{app: {build: .}, other: {build: x}, zbase: {build: y, image: base}}"
     assert [b.service for b in load(tmp_path, services).builds] == ["zbase", "app", "other"]
     assert [b.service for b in load(tmp_path, services, "app").builds] == ["zbase", "app"]
+
+
+def test_a_base_is_replaced_wherever_it_means_the_image():
+    """A stage of the same name, a longer name and the text of a script stay."""
+    template = (
+        "ARG B=base:latest\nFROM --platform=linux/amd64 \\\n {} AS first\nFROM base-2\n"
+        "RUN --mount=from={},target=/base echo base\nRUN <<END\nfrom base\nEND\n"
+        "FROM {} AS base\nFROM base\nCOPY --from=base /a /a\n"
+    )
+    options = {
+        "dockerfile_inline": template.format("${B}", "base", "base"),
+        "additional_contexts": {"a": "docker-image://base", "b": "/base"},
+    }
+    assert replace_bases(Build("web", "web", options), {"base:latest": "new:1"}).options == {
+        "dockerfile_inline": template.format(*["new:1"] * 3),
+        "additional_contexts": {"a": "docker-image://new:1", "b": "/base"},
+    }
