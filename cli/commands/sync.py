@@ -25,6 +25,7 @@ EXAMPLES = {
     "dray sync add https://example.com/shop.git": "deploy shop from the branch main",
     "dray sync set shop --branch release": "change one option, and keep the others",
     "dray sync set shop --webhook": "print the URL and a new secret for a push webhook",
+    "dray sync set shop --previews 'feature/*'": "give these branches projects of their own",
     "dray sync ls": "show commits, errors and drift",
     "dray sync logs -f shop": "follow the latest build",
     "dray sync run --force shop": "overwrite manual changes",
@@ -77,7 +78,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     pausing = actions.add_parser("pause", help="stop deploying new commits")
     resuming = actions.add_parser("resume", help="deploy new commits again")
-    removing = actions.add_parser("rm", help="remove a sync; its project keeps running")
+    removing = actions.add_parser(
+        "rm", help="remove a sync and its previews; its project keeps running"
+    )
     for action in (setting, logging, running, pausing, resuming, removing):
         action.add_argument("project", metavar="PROJECT", help="the project")
     for action in (adding, setting, running):
@@ -92,8 +95,17 @@ def _add_source_flags(parser: argparse.ArgumentParser, switch: str | type[argpar
         (("-f", "--file"), "files", "PATH", "a Compose file, from the repository's root"),
         (("--env-file",), "env_files", "PATH", "variables instead of .env, from that root"),
         (("--profile",), "profiles", "NAME", "activate a profile"),
+        (("--previews",), "previews", "PATTERN", "give each matching branch a preview"),
+        (("--preview-env-file",), "preview_env_files", "PATH", "the variables of previews"),
     ):
         add(*flags, dest=name, action="append", metavar=metavar, help=f"{text}; repeatable")
+    add(
+        "--max-previews",
+        dest="previews_max",
+        type=int,
+        metavar="N",
+        help="the most previews at a time (at first: 10)",
+    )
     add(
         "--interval",
         dest="interval_s",
@@ -274,8 +286,12 @@ async def _pause_or_resume(client: Client, args: argparse.Namespace, context: Co
 
 
 async def _remove_sync(client: Client, args: argparse.Namespace, context: Context) -> ExitCode:
+    previews = [s.project for s in (await client.list_syncs(args.project)).syncs if s.preview_of]
     await client.remove_sync(args.project)
-    print(f"{args.project}: sync removed; the project is unchanged", file=context.out)
+    if args.project not in previews:
+        print(f"{args.project}: sync removed; the project is unchanged", file=context.out)
+    for project in previews:
+        print(f"{project}: the preview is being removed, with its volumes", file=context.out)
     return ExitCode.CONVERGED
 
 

@@ -4,24 +4,41 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from dray.model import StoreRevision
 from dray.scheduler.application.feature import Daemon, Feature, LeadingDaemon, Loops
 from dray.scheduler.features.sync.core.changes import SYNCS_MAX
 from dray.scheduler.features.sync.core.status import list_sync_symptoms
 from dray.scheduler.features.sync.handlers import SyncHandlers
+from dray.scheduler.features.sync.previews.core import branches
+from dray.scheduler.features.sync.previews.loops import BranchFollower, PreviewRemover
 from dray.scheduler.features.sync.statuses import StatusReporter
 from dray.scheduler.features.sync.webhooks import WebhookServer
 from dray.scheduler.features.sync.worker import SyncContext, SyncWorker
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Checks
 from dray.scheduler.store.core.records import SyncRecord
-from dray.scheduler.store.core.snapshot import differing_keys
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import EtcdStatus
+
+_Worker: TypeAlias = SyncWorker | BranchFollower | PreviewRemover
+_Job: TypeAlias = tuple[type[_Worker], str, object]  # a worker restarts when the last part changes
+
+
+def _list_jobs(snapshot: Snapshot) -> Iterator[_Job]:
+    parents = {sync.preview.parent for sync in snapshot.syncs.values() if sync.preview}
+    for project, sync in snapshot.syncs.items():
+        identity = (sync.request_id, sync.salt)
+        if branches.is_obsolete(snapshot, sync):
+            yield PreviewRemover, project, identity
+        elif not branches.find_pause(snapshot, sync):
+            yield SyncWorker, project, identity
+            if sync.spec.previews or sync.branches or project in parents:
+                yield BranchFollower, project, identity
 
 
 async def run_syncs(context: SyncContext) -> None:
@@ -29,8 +46,9 @@ async def run_syncs(context: SyncContext) -> None:
     mirror = context.api.environment.mirror
     await asyncio.to_thread(shutil.rmtree, context.directory, ignore_errors=True)  # after a crash
     # Threads start on demand. There are enough for all remotes to hang at once.
-    executor = ThreadPoolExecutor(2 * SYNCS_MAX, thread_name_prefix="sync")
-    workers: dict[str, tuple[SyncWorker, asyncio.Task[None]]] = {}
+    threads_max = 2 * (2 * SYNCS_MAX + branches.PREVIEWS_MAX)
+    executor = ThreadPoolExecutor(threads_max, thread_name_prefix="sync")
+    workers: dict[_Job, tuple[_Worker, asyncio.Task[None]]] = {}
     known: Mapping[str, SyncRecord] = {}
     revision = StoreRevision(0)
     try:
@@ -38,19 +56,20 @@ async def run_syncs(context: SyncContext) -> None:
             while True:
                 await mirror.wait_changed(revision)
                 snapshot = mirror.snapshot
-                for project in differing_keys(known, snapshot.syncs):
-                    old, new = known.get(project), snapshot.syncs.get(project)
-                    is_active = new is not None and not new.is_paused
-                    if project in workers:
-                        if old and new and is_active and old.request_id == new.request_id:
-                            if old.requested_run != new.requested_run:
-                                workers[project][0].wake.set()
-                            continue
-                        workers.pop(project)[1].cancel()
-                    if is_active:
-                        worker = SyncWorker(context, project, executor)
-                        workers[project] = worker, group.create_task(worker.run(), name="sync")
-                known, revision = snapshot.syncs, snapshot.revision
+                revision, syncs = snapshot.revision, snapshot.syncs
+                if syncs is known:
+                    continue
+                jobs = set(_list_jobs(snapshot))
+                for job in workers.keys() - jobs:
+                    workers.pop(job)[1].cancel()
+                for job in jobs:
+                    kind, project, _ = job
+                    if job not in workers:
+                        worker = kind(context, project, executor)
+                        workers[job] = worker, group.create_task(worker.run(), name="sync")
+                    elif known[project].requested_run != syncs[project].requested_run:
+                        workers[job][0].wake.set()
+                known = syncs
     finally:
         executor.shutdown(wait=False, cancel_futures=True)
 

@@ -41,6 +41,9 @@ from dray.utils.programs import run_program, start_program, wait_for_exit
 from dray.views import SyncCredentials, SyncSpec
 
 _FETCHED_REF: Final = "refs/heads/fetched"
+_HEAD_PATTERN: Final = re.compile(
+    r"^([0-9a-f]{40,64})\trefs/heads/([^\s~^:?*\[\\]{1,255})$", re.MULTILINE
+)
 _ANCESTORS_MAX: Final = 100
 _OUTPUT_BYTES_MAX: Final = 16_777_216
 _ERROR_BYTES_MAX: Final = 262_144
@@ -151,12 +154,28 @@ class Repository:
 
     def read_head(self) -> str:
         """Return the branch's commit, without fetching it."""
-        listing = self._run("ls-remote", "--heads", "--", self._spec.url, self._ref)
-        pattern = rf"^([0-9a-f]{{40,64}})\t{re.escape(self._ref)}$"
-        match = re.search(pattern, listing.decode(errors="replace"), re.MULTILINE)
-        if match is None:
+        return self.list_heads(self._ref)[self._spec.branch]
+
+    def list_heads(self, *refs: str) -> dict[str, str]:
+        """Return the commits of some or all branches, by name; a pull request is no branch.
+
+        Raises:
+            NotFound: The sync's own branch is missing, so the listing proves nothing.
+        """
+        listing = self._run("ls-remote", "--heads", "--", self._spec.url, *refs)
+        lines = _HEAD_PATTERN.findall(listing.decode(errors="surrogateescape"))
+        heads = {name: commit for commit, name in lines if name.isprintable()}
+        if self._spec.branch not in heads:
             raise NotFound(f"the repository has no branch {self._spec.branch}")
-        return match[1]
+        return heads
+
+    def read_commit_times(self, heads: Mapping[str, str]) -> dict[str, float]:
+        """Return when the newest commit of each of some branches was made."""
+        refspecs = [f"+refs/heads/{name}:refs/heads/{name}" for name in heads]
+        self._fetch(next(iter(heads.values())), 1, refspecs)
+        listing = self._run("for-each-ref", "--format=%(refname:lstrip=2) %(committerdate:unix)")
+        lines = (line.rpartition(" ") for line in listing.decode(errors="replace").splitlines())
+        return {name: float(time) for name, _, time in lines if time.isdecimal()}
 
     def fetch_files(self, head: str, keep_as: Path | None = None) -> CommitFiles:
         """Fetch the branch without history; its commit may be newer than `head` by now.
@@ -183,7 +202,7 @@ class Repository:
             return False
         return old.encode() in self._run("rev-list", new).split()
 
-    def _fetch(self, head: str, depth: int) -> None:
+    def _fetch(self, head: str, depth: int, refspecs: Sequence[str] = ()) -> None:
         spare_bytes = (
             shutil.disk_usage(self._environment["HOME"]).free - self._limits.free_bytes_min
         )
@@ -200,7 +219,7 @@ class Repository:
                 *options,
                 "--",
                 self._spec.url,
-                f"+{self._ref}:{_FETCHED_REF}",
+                *(refspecs or [f"+{self._ref}:{_FETCHED_REF}"]),
                 bytes_max=bytes_max,
             )
         except DrayError:

@@ -45,6 +45,8 @@ from dray.scheduler.features.sync.core.updates import (
     merge_sync,
 )
 from dray.scheduler.features.sync.git import check_programs
+from dray.scheduler.features.sync.previews.core.branches import check_deployable
+from dray.scheduler.features.sync.previews.core.inputs import build_preview_bundle
 from dray.scheduler.features.sync.storage import read_credentials
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.build_records import BuildLogRecord
@@ -210,6 +212,9 @@ class SyncHandlers(Handlers):
             entries=tree.entries,
             age_key=credentials.age_key,
         )
+        if sync.preview:
+            check_deployable(self.environment.mirror.snapshot, sync)
+            bundle = build_preview_bundle(self.environment.mirror.snapshot, sync, bundle)
         # Other users' syncs share that user's one worker, so that they cannot occupy all.
         user = authorize_sync(self.environment.mirror.snapshot, sync)
         queue = f"sync {sync.project}" if is_admin(user) else format_caller(sync)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from dray.deploy.git_commit import build_commit
 from dray.errors import DrayError
@@ -51,6 +52,7 @@ from dray.views import SyncCredentials
 _RETRY_INTERVAL_S: Final = 5.0  # doubles with each failure
 _POLL_BACKOFF_S_MAX: Final = 60.0
 _COMMIT_BACKOFF_S_MAX: Final = 300.0
+_CONCURRENT_PREVIEWS_MAX: Final = 2
 _STOP_TIMEOUT_S: Final = 0.5  # git is killed sooner; a DNS lookup is left to time out
 
 
@@ -71,6 +73,14 @@ class SyncContext:
     allowed_hosts: Sequence[str] = ()
     limits: GitLimits = field(default_factory=GitLimits)
     run_gap_s: float = 0.5
+    _turns: WeakValueDictionary[str, asyncio.Semaphore] = field(default_factory=WeakValueDictionary)
+
+    def take_turn(self, sync: SyncRecord) -> contextlib.AbstractAsyncContextManager[None]:
+        """Limit a sync's concurrent previews: production's loads and builds queue behind them."""
+        if sync.preview is None:
+            return contextlib.nullcontext()
+        semaphore = asyncio.Semaphore(_CONCURRENT_PREVIEWS_MAX)
+        return self._turns.setdefault(sync.preview.parent, semaphore)
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +147,8 @@ class SyncWorker:
             refused = None
         if refused is None or clock.monotonic_s() >= refused.retry_at_s:
             try:
-                await self._deploy(sync, head)
+                async with self._context.take_turn(sync):
+                    await self._deploy(sync, head)
                 return
             except _SupersededError:
                 self.wake.set()
@@ -269,30 +280,7 @@ class SyncWorker:
                 self.wake.set()
 
     async def _call_git[T](self, sync: SyncRecord, action: Callable[[Repository], T]) -> T:
-        context, cancelled = self._context, threading.Event()
-        user = authorize_sync(self._environment.mirror.snapshot, sync)
-        credentials = read_credentials(self._environment.sealer, sync)
-
-        def call() -> T:
-            with open_repository(
-                sync.spec,
-                credentials,
-                allowed_hosts=None if is_admin(user) else context.allowed_hosts,
-                parent=context.directory,
-                limits=context.limits,
-                cancelled=cancelled,
-            ) as repository:
-                return action(repository)
-
-        future = asyncio.get_running_loop().run_in_executor(self._executor, call)
-        try:
-            await asyncio.wait({future})
-        except asyncio.CancelledError:
-            cancelled.set()
-            with contextlib.suppress(DrayError, TimeoutError):  # the cancellation is raised instead
-                await asyncio.wait_for(future, _STOP_TIMEOUT_S)
-            raise
-        return future.result()
+        return await call_git(self._context, self._executor, sync, action)
 
     async def _finish(self, sync: SyncRecord, head: str, problem: str = "") -> None:
         if problem and problem != sync.problem:
@@ -310,3 +298,33 @@ class SyncWorker:
             return limit_text(str(error))
         self._environment.log.error("sync crashed", project=self._project, exc_info=error)
         return "an internal error occurred; see the leader's log"
+
+
+async def call_git[T](
+    context: SyncContext, executor: Executor, sync: SyncRecord, action: Callable[[Repository], T]
+) -> T:
+    """Run git for a sync, with its user's rights; a cancellation kills it."""
+    environment, cancelled = context.api.environment, threading.Event()
+    user = authorize_sync(environment.mirror.snapshot, sync)
+    credentials = read_credentials(environment.sealer, sync)
+
+    def call() -> T:
+        with open_repository(
+            sync.spec,
+            credentials,
+            allowed_hosts=None if is_admin(user) else context.allowed_hosts,
+            parent=context.directory,
+            limits=context.limits,
+            cancelled=cancelled,
+        ) as repository:
+            return action(repository)
+
+    future = asyncio.get_running_loop().run_in_executor(executor, call)
+    try:
+        await asyncio.wait({future})
+    except asyncio.CancelledError:
+        cancelled.set()
+        with contextlib.suppress(DrayError, TimeoutError):  # the cancellation is raised instead
+            await asyncio.wait_for(future, _STOP_TIMEOUT_S)
+        raise
+    return future.result()

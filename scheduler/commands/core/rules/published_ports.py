@@ -78,7 +78,7 @@ def assign_published_ports(
         [_with_reserved_ports(f"{project}/{service.name}", service) for service in requested],
         numbers,
     )
-    _check_route_conflicts(others, project, requested)
+    _check_route_conflicts(snapshot, others, project, requested)
     _check_web_host_is_unused(snapshot, requested)
     check_route_limits(snapshot, project, requested)
     taken: _PortOwners = {}
@@ -169,9 +169,12 @@ def _with_reserved_ports(owner: str, spec: ServiceSpec) -> ServiceSpec:
 
 
 def _check_route_conflicts(
-    others: Mapping[str, ServiceSpec], project: str, requested: list[ServiceSpec]
+    snapshot: Snapshot,
+    others: Mapping[str, ServiceSpec],
+    project: str,
+    requested: list[ServiceSpec],
 ) -> None:
-    """Refuse a host name and path that another service has.
+    """Refuse a host name and path that another service has; a preview's yields to production.
 
     Raises:
         AlreadyExists: The message says which.
@@ -179,6 +182,8 @@ def _check_route_conflicts(
     names = {f"{project}/{service.name}": service for service in requested if service.dray.ingress}
     if not names:
         return
+    if not snapshot.is_preview(project):
+        others = {k: v for k, v in others.items() if not snapshot.is_preview(k.partition("/")[0])}
     for owner, _, message in find_route_conflicts((*others.items(), *names.items())):
         if owner in names:
             raise AlreadyExists(

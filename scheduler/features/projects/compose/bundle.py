@@ -44,6 +44,8 @@ class ComposeBundle:
         stored_volumes: Docker's names of the volumes of local directories that have a node.
         is_tenant: The caller is a tenant.
         entries: All files of a commit, from which the cluster builds; empty: it builds nothing.
+        preview_label: The project is a preview, with this `DRAY_PREVIEW`; empty: it is not.
+        preview_seed: As in `LoadRequest`.
     """
 
     files: Sequence[ProjectFile]
@@ -62,6 +64,8 @@ class ComposeBundle:
     stored_volumes: frozenset[str] = frozenset()
     is_tenant: bool = False
     entries: Sequence[TreeEntry] = field(default=(), repr=False)
+    preview_label: str = ""
+    preview_seed: bytes = field(default=b"", repr=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,6 +36,7 @@ from dray.scheduler.features.projects.compose.bundle import (
     LoadedBundle,
     strip_root,
 )
+from dray.scheduler.features.projects.compose.isolation import isolate_preview
 from dray.scheduler.features.projects.compose.mounts import BundleSources, resolve_bundle_mounts
 from dray.scheduler.features.projects.pipeline.core.secrets import build_problems_error
 from dray.views import ImageRequest, ReadRelease, Submission
@@ -83,6 +84,8 @@ def convert_bundle(
     resolved, shipments, notices = resolve_bundle_mounts(loaded, sources, deployed, bundle)
     if refusals := list_other_refusals(resolved):
         raise _build_error(refusals)
+    if bundle.preview_label:
+        resolved = isolate_preview(resolved, bundle.preview_label)
     ignored = (
         _locate_problem(loaded, ("services", build.service, "build"), "this call does not build")
         for build in unbuilt
@@ -131,6 +134,7 @@ def _build_request(
     directory = request.project_directory or posixpath.dirname(request.files[0])
     # Without it, `${PWD}/etc` would mount the node's /etc.
     variables = dict(request.environment) | {"PWD": directory}
+    request = dataclasses.replace(request, preview_seed=bundle.preview_seed)
     return dataclasses.replace(request, environment=tuple(sorted(variables.items()))), directory
 
 

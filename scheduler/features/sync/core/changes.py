@@ -17,6 +17,12 @@ from dray.model import StoreRevision
 from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
+from dray.scheduler.features.sync.previews.core.branches import (
+    check_previews,
+    expire_branch,
+    find_pause,
+    mark_removing,
+)
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import build_log_key, sync_key, sync_record_key
 from dray.scheduler.store.core.records import SyncRecord
@@ -43,13 +49,16 @@ def set_sync(
             raise NotFound("there is no such user", hint="`dray user ls` lists them")
     sync = replace(sync, user_created_unix_s=user.created_unix_s if user else 0.0)
     authorize_sync(snapshot, sync)
+    check_previews(snapshot, sync)
     old = snapshot.syncs.get(project)
     if not may_replace and (old is not None or project in snapshot.projects):
         raise AlreadyExists(
             f"project {project} {'has a sync' if old else 'exists'} already",
             hint="pass --replace to deploy this branch over it",
         )
-    users = [other.user for other in snapshot.syncs.values() if other is not old]
+    users = [
+        other.user for other in snapshot.syncs.values() if other is not old and not other.preview
+    ]
     if len(users) >= SYNCS_MAX or (
         not is_admin(user) and users.count(sync.user) >= SYNCS_PER_USER_MAX
     ):
@@ -63,6 +72,7 @@ def set_sync(
             salt=old.salt,
             is_paused=old.is_paused,
             deployment=old.deployment,
+            branches=old.branches,
             images=old.images,
             rolled_back_commits=old.rolled_back_commits,
             reported=old.reported if old.spec.url == sync.spec.url else None,
@@ -95,9 +105,9 @@ def pause_sync(snapshot: Snapshot, project: str, call: WriteContext, *, is_pause
 def run_sync(snapshot: Snapshot, project: str, call: WriteContext, *, force: bool) -> Draft:
     """Request a run; it is stored, so it survives a leader change."""
     sync = request_run(find_sync(snapshot, project))
-    if sync.is_paused:
+    if paused := find_pause(snapshot, sync):
         raise FailedPrecondition(
-            f"the sync of {project} is paused", hint=f"run `dray sync resume {project}`"
+            f"the sync of {paused} is paused", hint=f"run `dray sync resume {paused}`"
         )
     if sync.build is not None:  # a webhook, which any branch can cause, repeats no failed build
         sync = replace(sync, build=replace(sync.build, problem=""))
@@ -107,10 +117,24 @@ def run_sync(snapshot: Snapshot, project: str, call: WriteContext, *, force: boo
 
 
 def remove_sync(snapshot: Snapshot, project: str, call: WriteContext) -> Draft:
-    """Remove a sync, even an unreadable one, and leave its project as it is."""
+    """Remove a sync, even an unreadable one. Its project stays, and its previews are removed."""
+    if (sync := snapshot.syncs.get(project)) and sync.preview:
+        return _remove_preview(snapshot, sync, call)
     if sync_key(check_project_name(project)) not in snapshot.damaged:
         find_sync(snapshot, project)
     return _draft_write(snapshot, project, None, call, views.RemoveSyncResponse())
+
+
+def _remove_preview(snapshot: Snapshot, sync: SyncRecord, call: WriteContext) -> Draft:
+    """Remove a preview with its project; its branch's next commit brings it back."""
+    assert sync.preview is not None
+    reply = views.RemoveSyncResponse()
+    draft = _draft_write(snapshot, sync.project, mark_removing(sync), call, reply)
+    if (parent := snapshot.syncs.get(sync.preview.parent)) is None:
+        return draft
+    put = Put(sync_key(parent.project), encode(expire_branch(parent, sync.spec.branch)))
+    compares = (*draft.compares, compare_unchanged(snapshot, put.key))
+    return replace(draft, compares=compares, operations=(*draft.operations, put))
 
 
 def request_run(sync: SyncRecord) -> SyncRecord:

@@ -19,6 +19,7 @@ from dray.scheduler.features.sync.core.changes import compare_unchanged
 from dray.scheduler.features.sync.core.drift import record_rollback, record_service
 from dray.scheduler.features.sync.core.rights import authorize_sync, restrict_to_project
 from dray.scheduler.features.sync.core.tree import CommitFiles
+from dray.scheduler.features.sync.previews.core.branches import check_deployable, record_hosts
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.codec import encode
@@ -141,6 +142,7 @@ def draft_release(
         or (sync.request_id, sync.deployment) != (began_as.request_id, began_as.deployment)
     ):
         raise FailedPrecondition("the sync was changed during the deployment", retryable=True)
+    check_deployable(snapshot, sync)
     keys = [sync_record_key(sync)]
     wanted = _add_removals(release, wanted)
     if (user := authorize_sync(snapshot, sync)) is not None:
@@ -152,7 +154,7 @@ def draft_release(
         names = (service.name for service in wanted.spec.services)
         services = tuple(record_service(after, ServiceKey(sync.project, name)) for name in names)
         record = replace(
-            finish_run(sync, began_as, commit),
+            finish_run(record_hosts(sync, wanted.spec), began_as, commit),
             deployment=replace(
                 release.deployment,
                 deployed_unix_s=call.now_unix_s,
@@ -175,7 +177,7 @@ def _add_removals(release: Release, wanted: ApplyRequest) -> ApplyRequest:
     sync = release.sync
     if not sync.spec.remove_orphans:
         return wanted
-    if is_forced(sync):
+    if is_forced(sync) or sync.preview:  # a branch is often rebased
         return replace(wanted, remove_absent_services=True)
     deployed = sync.deployment.services if sync.deployment and release.is_fast_forward else ()
     names = {service.name for service in deployed}

@@ -13,6 +13,13 @@ from dray.scheduler.features.sync.core.builds import cancel_build, describe_fail
 from dray.scheduler.features.sync.core.drift import find_drift, find_rollbacks
 from dray.scheduler.features.sync.core.release import describe_migration_wait
 from dray.scheduler.features.sync.core.rights import authorize_sync
+from dray.scheduler.features.sync.previews.core.branches import (
+    describe_previews,
+    find_pause,
+    is_obsolete,
+    list_previews,
+    list_urls,
+)
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import acme_settings
 from dray.scheduler.state.core.ingress.webhooks import list_webhook_routes
@@ -36,9 +43,11 @@ _MESSAGE_BY_STATE: Final = {
 
 
 def describe_syncs(state: ClusterState, project: str = "") -> tuple[Sync, ...]:
-    """Return all syncs, or one project's, including those whose record is unreadable."""
+    """Return all syncs, or a project's with its previews; also those with unreadable records."""
     records = state.snapshot.syncs
+    previews = list_previews(state.snapshot, project)
     syncs = [describe_sync(state, records[name]) for name in records if project in ("", name)]
+    syncs += (describe_sync(state, preview) for preview in previews)
     damage = ("its record cannot be read; add it again with `dray sync add --replace`",)
     syncs += (
         Sync(key.parts[0], SyncSpec("", ""), SyncState.ERROR, problems=damage)
@@ -86,8 +95,10 @@ def describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
     held = describe_migration_wait(state, sync, sync.head_commit) if is_behind else ""
     notes = [held] if held and sync.head_commit else []
     webhooks = list_webhook_routes(snapshot, sync)
+    preview_notes = describe_previews(snapshot, sync, state.now_unix_s)
     conditions = (  # the first that holds
-        (SyncState.PAUSED, sync.is_paused),
+        (SyncState.PENDING, is_obsolete(snapshot, sync)),
+        (SyncState.PAUSED, find_pause(snapshot, sync)),
         (SyncState.UNKNOWN, state.leader_state is None),
         (SyncState.PENDING, sync.finished_run < sync.requested_run),
         (SyncState.ERROR, errors),
@@ -105,10 +116,12 @@ def describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
         commit,
         sync.head_commit,
         deployment.deployed_unix_s if deployment else 0.0,
-        limit_lines([*errors, *notes, *(rollbacks or [*failures, *waits])]),
+        limit_lines([*errors, *notes, *(rollbacks or [*failures, *waits]), *preview_notes]),
         limit_lines(drift),
         deployment.warnings if deployment else (),
         snapshot.mod_revisions.get(sync_record_key(sync), 0),
+        preview_of=sync.preview.parent if sync.preview else "",
+        urls=list_urls(snapshot, sync),
         build=describe_build(sync),
         webhook_url=webhooks[0].url if webhooks and acme_settings(snapshot) else "",
     )

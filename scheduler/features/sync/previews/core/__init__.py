@@ -1,0 +1,1 @@
+"""Decides which previews exist, and what their removal deletes. Pure."""
