@@ -8,6 +8,7 @@ import pickle
 import re
 import sys
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -105,7 +106,7 @@ def test_an_image_is_built_on_another_without_moving_a_tag(host: Host) -> None:
 
 
 def test_secrets_reach_the_step_but_not_the_log(host: Host, builder: str) -> None:
-    """The legacy builder has none, so the package is named."""
+    """Only the same project gets that step from the cache. The legacy builder has no secrets."""
     step = make_step(
         "web",
         variables={"S": "first-value", "API_TOKEN": "second-value"},
@@ -122,6 +123,9 @@ def test_secrets_reach_the_step_but_not_the_log(host: Host, builder: str) -> Non
     else:
         assert "got (hidden) (hidden) plain" in output
         assert "-value" not in output
+        assert "got (hidden) (hidden) plain" not in build(host, make_order(step), files)[0]
+        preview = replace(make_order(step), project="shop-preview", has_project_images=True)
+        assert "got (hidden) (hidden) plain" in build(host, preview, files)[0]
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,9 @@ import asyncio
 import contextlib
 import os
 import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
+from hashlib import file_digest, sha256
 from pathlib import Path
 from typing import Any, Final
 
@@ -153,8 +154,29 @@ class Builder:
         if build.options.get("dockerfile") and (text := options.pop("dockerfile_inline", "")):
             options["dockerfile"] = self._write_dockerfile(str(build.options["dockerfile"]), text)
         secrets = self._paths.locate_secrets(step, build)
+        if secrets:
+            hosts = options.get("extra_hosts") or ()
+            options["extra_hosts"] = [*hosts, f"{self._name_secrets(step, secrets)}=127.0.0.1"]
+        if self._order.has_project_images and self._docker.has_buildkit:
+            options["args"]["BUILDKIT_CACHE_MOUNT_NS"] = self._order.project
         local = replace(build, image=TEMPORARY_TAG, options=options)
         return make_build_command(local, secrets, self._names, platform), ignored
+
+    def _name_secrets(self, step: BuildStep, secrets: Mapping[str, Mapping[str, str]]) -> str:
+        """Return a host name that depends on the project and the values of a build's secrets.
+
+        BuildKit's cache ignores secrets, but not added hosts. Without this one, a preview would get
+        a layer that was made from production's secrets, and a changed secret would have no effect.
+        """
+        digest = sha256(self._order.project.encode())
+        values = {variable.name: variable.value for variable in step.variables}
+        for name, source in sorted(secrets.items()):
+            value = values.get(source.get("environment", ""), b"")
+            if "file" in source and os.path.isfile(source["file"]):  # Docker reports a missing one
+                with open(source["file"], "rb") as file:
+                    value = file_digest(file, sha256).digest()
+            digest.update(repr((name, value)).encode())
+        return f"dray-{digest.hexdigest()[:32]}.invalid"
 
     def _write_dockerfile(self, original: str, text: str) -> str:
         """Write a changed Dockerfile outside the context, with the original's ignore file."""

@@ -21,7 +21,8 @@ from dray.views import ImageInfo
 from tests.support.node_builds import ROOT, BuildRelay, make_order, make_queue, make_step, pack
 
 DOCKER = """#!/bin/sh
-case $1 in --version) echo Docker version 28.0.0; exit;; buildx) [ $2 = version ] && exit {status};; esac
+case $1 in --version) echo Docker version 28.0.0; exit;; esac
+[ "$1 $2" = "buildx version" ] && exit {status}
 echo "argv $*"; echo "pid $$"; echo "token $API_TOKEN"; cat "$DOCKER_CONFIG/config.json"; echo
 case $* in *hang*) exec sleep 1000;; esac
 """
@@ -88,7 +89,8 @@ async def test_a_build_sets_only_a_name_by_content_and_shows_no_secret(
     runtime.tag_image.assert_awaited_once_with("id", name)
     assert (
         f"argv build --tag {builder.TEMPORARY_TAG} --cache-from registry.example/old "
-        "--build-arg API_TOKEN --platform linux/amd64 --file Dockerfile --cgroup-parent"
+        f"--build-arg API_TOKEN {'--build-arg BUILDKIT_CACHE_MOUNT_NS=shop ' * is_tenant}"
+        "--platform linux/amd64 --file Dockerfile --cgroup-parent"
     ) in relay.output
     assert "token (hidden)" in relay.output
     assert ("of-the-node" in relay.output) is not is_tenant
