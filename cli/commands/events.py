@@ -99,7 +99,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             items_max=args.tail,
         )
     )
-    context.print_result(EventsView(tuple(reversed(reply.events)), context.unix_s()))
+    events = tuple(reversed(reply.events))
+    context.print_result(EventsView(events, context.unix_s(), shows_times=args.until is not None))
     if not is_followed:
         note_difference_for_scripts(context, "this lists past events; --follow waits for new ones")
         return ExitCode.CONVERGED

@@ -6,19 +6,19 @@ import argparse
 import asyncio
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.base.arguments import parse_past_time_ns
 from dray.cli.core.storage_pruning import group_images_by_tag, list_node_volumes
-from dray.cli.dashboard.core.graphs import GraphPage
+from dray.cli.dashboard.core.graph_page import GraphPage
+from dray.cli.dashboard.core.graphs import POINTS_MAX, TimeRange
 from dray.cli.dashboard.core.list_pages import (
     WARNING_KIND,
     ListRow,
     image_entries,
     secrets_table,
-    task_matches_page,
     volume_entries,
 )
 from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
@@ -35,7 +35,6 @@ from dray.cli.workflows.logs.stream import stream_logs_with_resume
 from dray.cli.workflows.storage.inventory import StorageInventory, fetch_inventory
 from dray.clock import Clock
 from dray.errors import (
-    DeadlineExceeded,
     DrayError,
     InvalidRequest,
     NotFound,
@@ -43,7 +42,7 @@ from dray.errors import (
 )
 from dray.model import Event, ProjectSpec, ServiceKey
 from dray.response_warnings import receive_warnings
-from dray.views import LogLine, LogPage, LogQuery, UsageHistory, UsageQuery, WatchKind
+from dray.views import GetMetricsResponse, LogLine, LogPage, LogQuery, WatchKind
 
 if TYPE_CHECKING:
     from dray.cli.dashboard.core.cluster_state import ClusterState
@@ -55,9 +54,8 @@ PROBLEMS_REFRESH_INTERVAL_S: Final = 3.0
 JOBS_REFRESH_INTERVAL_S: Final = 3.0
 ROUTES_REFRESH_INTERVAL_S: Final = 5.0
 STORAGE_REFRESH_INTERVAL_S: Final = 15.0  # each refresh queries every node
-GRAPHS_REFRESH_INTERVAL_S: Final = 10.0
+GRAPHS_REFRESH_INTERVAL_S: Final = 30.0
 CONCURRENT_REQUESTS_MAX: Final = 16  # projects or nodes
-EXTRA_NODES_QUERIED_MAX: Final = 32  # other nodes queried, which may have run it earlier
 INITIAL_LOG_LINES: Final = 200  # of each task
 LOG_PAGE_LINES: Final = 1_000  # of all tasks together
 LOG_LINES_ON_EXPLAIN_PAGE: Final = 20
@@ -96,10 +94,12 @@ async def load_page(page: Page, sources: PageDataSources, changed: Callable[[], 
             page.append_lines(TextLine(line) for line in view.lines())
     elif isinstance(page, GraphPage):
         await _reload_periodically(
-            lambda: load_graphs(page, sources), page, changed, GRAPHS_REFRESH_INTERVAL_S
+            lambda: _load_graphs(page, sources), page, changed, GRAPHS_REFRESH_INTERVAL_S
         )
     elif isinstance(page, ListPage):
-        if location.kind is PageKind.EVENTS:
+        if location.bounds_unix_s is not None:
+            await _load_past_events(page, client, *location.bounds_unix_s)
+        elif location.kind is PageKind.EVENTS:
             await _follow_events(page, client, changed)
         elif (source := _LOADER_AND_INTERVAL_BY_PAGE.get(location.kind)) is not None:
             load, interval_s = source
@@ -155,10 +155,25 @@ async def _follow_events(page: ListPage, client: Client, changed: Callable[[], N
         received = [change.event for change in reply.changes if change.event is not None]
         events.extend(event for event in received if _event_matches_page(event, location))
         if received or reply.is_complete:
-            page.set_entries(
-                [ListRow(str(event.sequence), event.subject, event) for event in events]
-            )
+            _show_events(page, events)
             changed()
+
+
+async def _load_past_events(page: ListPage, client: Client, since_s: float, until_s: float) -> None:
+    location = page.location
+    reply = await client.list_events(
+        project=location.project,
+        service=location.service,
+        node=location.node,
+        since_unix_s=since_s,
+        until_unix_s=until_s,
+    )
+    _show_events(page, reply.events)
+    page.notice = "these are the newest events of the range" if reply.next_page_token else ""
+
+
+def _show_events(page: ListPage, events: Iterable[Event]) -> None:
+    page.set_entries([ListRow(str(event.sequence), event.subject, event) for event in events])
 
 
 async def _reload_periodically(
@@ -245,41 +260,28 @@ async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], 
     await _reload_periodically(load, page, changed, STORAGE_REFRESH_INTERVAL_S)
 
 
-async def load_graphs(page: GraphPage, sources: PageDataSources) -> str:
-    """Ask nodes for the last hour: the one that the page is about, or those that may have run it.
-
-    Those that run it now come first; of a large cluster not all of the others are asked.
-    """
-    location, semaphore = page.location, asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
-    query = UsageQuery(location.project, location.service)
-    current_nodes = {
-        task.node_name
-        for task in sources.cluster.displayed.tasks.values()
-        if task_matches_page(task, location)
-    }
-    others = sorted(
-        {node.record.name for node in sources.cluster.displayed.nodes.values()} - current_nodes
+async def fetch_metrics(
+    client: Client, location: PageLocation, time_range: TimeRange, now_s: float
+) -> GetMetricsResponse:
+    """Return the history of the subject of a page, and that of its parts."""
+    return await client.get_metrics(
+        location.project,
+        location.service,
+        route=location.route,
+        node=location.node,
+        since_unix_s=time_range.resolve(now_s)[0],
+        until_unix_s=time_range.until_unix_s,
+        points_max=POINTS_MAX,
+        with_parts=not (location.node or location.route),
     )
-    names = (
-        [location.node]
-        if location.node
-        else [*sorted(current_nodes - {""}), *others[:EXTRA_NODES_QUERIED_MAX]]
+
+
+async def _load_graphs(page: GraphPage, sources: PageDataSources) -> str:
+    now_s = sources.clock.unix_s()
+    page.set_reply(
+        await fetch_metrics(sources.client, page.location, page.time_range, now_s), now_s
     )
-    histories: dict[str, UsageHistory] = {}
-    missing: list[str] = []
-
-    async def ask(name: str) -> None:
-        async with semaphore:
-            try:
-                histories[name] = (await sources.client.get_usage_history(name, query)).history
-            except Unavailable, DeadlineExceeded:  # the result says so
-                missing.append(f"{name} does not respond")
-            except DrayError as error:
-                missing.append(error.message)
-
-    await asyncio.gather(*map(ask, names))
-    page.set_usage_histories(histories)
-    return f"incomplete: {'; '.join(sorted(missing))}" if missing else ""
+    return ""
 
 
 async def _load_routes(page: ListPage, sources: PageDataSources) -> str:

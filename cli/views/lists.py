@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -256,18 +257,25 @@ class MembersView:
 
 @dataclass(frozen=True, slots=True)
 class EventsView:
-    """Cluster events, oldest first; `now_s` is the wall clock."""
+    """Cluster events, oldest first; `now_s` is the wall clock.
+
+    Attributes:
+        shows_times: Times stand in place of ages, which tell past events apart only roughly.
+    """
 
     events: Sequence[Event]
     now_s: float
+    shows_times: bool = False
 
     def table(self) -> Table:
         """Return one row per event."""
         return Table(
-            ("AGE", "LEVEL", "SUBJECT", "WHAT"),
+            ("TIME" if self.shows_times else "AGE", "LEVEL", "SUBJECT", "WHAT"),
             tuple(
                 (
-                    format_age(event.unix_s, self.now_s),
+                    time.strftime("%b %d %H:%M:%S", time.localtime(event.unix_s))
+                    if self.shows_times
+                    else format_age(event.unix_s, self.now_s),
                     enum_name(event.level),
                     event.subject,
                     f"{event.message} (by {event.by})" if event.by else event.message,

@@ -29,9 +29,10 @@ class Metric(NamedTuple):
     def choose_axis_top(self, values: Iterable[float]) -> float:
         """Return a round value that none exceeds; it, its half and 0 are written differently."""
         top, highest = self.axis_top_min, max(values, default=0)
-        while top < highest:
-            top *= 2
-        return top
+        base, steps = (2, (1, 1.5, 2)) if "bytes" in self.name else (10, (1, 2, 3, 4, 6, 8, 10))
+        while top * base < highest:
+            top *= base
+        return next(top * step for step in steps if top * step >= highest)
 
 
 def _format_bytes(size: float) -> str:
@@ -56,7 +57,7 @@ def _format_latency(duration_s: float) -> str:
 METRICS: Final = (
     Metric("requests_per_s", "requests", _format_rate, 1),
     Metric("errors_per_s", "errors", _format_rate, 1),
-    Metric("p95_s", "p95", _format_latency, 0.05),
+    Metric("p95_s", "p95", _format_latency, 0.01),
     Metric("cpu_millis", "CPU", lambda millis: f"{millis / 10:.1f} %", 10),
     Metric("memory_bytes", "memory", _format_bytes, 2 << 20),
     Metric("disk_bytes", "disk", _format_bytes, 2 << 20),

@@ -11,7 +11,6 @@ from typing import Final
 
 from dray.cli.core.storage_pruning import NodeVolume, group_images_by_tag, list_node_volumes
 from dray.cli.dashboard.core.details import describe_node
-from dray.cli.dashboard.core.graphs import METRICS, GraphPage
 from dray.cli.dashboard.core.list_pages import (
     COLUMNS_BY_PAGE,
     image_entries,
@@ -19,10 +18,10 @@ from dray.cli.dashboard.core.list_pages import (
     summarize_service_state,
     task_matches_page,
 )
-from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
+from dray.cli.dashboard.core.page_locations import PageKind
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.dashboard.core.usage import current_usage, node_key, service_key
-from dray.cli.dashboard.page_loaders import PageDataSources, load_graphs, load_table
+from dray.cli.dashboard.page_loaders import PageDataSources, load_table
 from dray.cli.views.backups import list_protection_warnings
 from dray.cli.views.ingress import IngressView
 from dray.cli.views.jobs import JobsView
@@ -33,9 +32,9 @@ from dray.cli.views.risks import RisksView
 from dray.cli.views.storage import VolumesView
 from dray.cli.views.volume_replicas import UNKNOWN_AGES_WARNING
 from dray.cli.web import backup_panels, diagnosis_panels, overview
+from dray.cli.web.graph_panel import load_graphs
 from dray.cli.web.panel_values import ACTION_PROJECTS, Loader, Values, get_objects
 from dray.cli.web.parameters import Selection
-from dray.cli.web.rendering import draw_chart
 from dray.cli.web.service_urls import list_addresses
 from dray.cli.web.subject_panel import load_subject
 from dray.cli.web.table_rows import ROWS_MAX, list_objects, list_table
@@ -61,11 +60,6 @@ _TONE_BY_EVENT_LEVEL: Final = {EventLevel.WARNING: Tone.WARNING, EventLevel.ERRO
 _TONE_BY_SEVERITY: Final = {"outage": Tone.BAD, "data-loss": Tone.BAD, "interruption": Tone.DIM}
 
 
-def _locate(kind: PageKind, selection: Selection) -> PageLocation:
-    services = (selection.service,) if selection.service else ()
-    return PageLocation(kind, selection.project, services, (), selection.node, selection.revision)
-
-
 def _get_service(sources: PageDataSources, selection: Selection) -> Service:
     key = service_key(selection.project, selection.service)
     if (service := get_objects(sources).services.get(key)) is None:
@@ -85,7 +79,7 @@ def _make_list_loader(kind: PageKind, rows_max: int = ROWS_MAX) -> Loader:
         usage = current_usage(objects.tasks.values(), objects.nodes.values())
         has_states = kind in (PageKind.PROJECTS, PageKind.SERVICES)
         problems = await diagnosis_panels.fetch_current_problems(sources) if has_states else ()
-        rows = page_entries(_locate(kind, selection), objects, usage, problems)
+        rows = page_entries(selection.locate(kind), objects, usage, problems)
         columns = COLUMNS_BY_PAGE[kind]
         return {"listing": list_objects(columns, rows, selection.search, now_s, rows_max)}
 
@@ -118,26 +112,14 @@ async def _load_summary(sources: PageDataSources, selection: Selection) -> Value
     }
 
 
-async def _load_graphs(sources: PageDataSources, selection: Selection) -> Values:
-    (_get_node if selection.node else _get_service)(sources, selection)
-    page = GraphPage(_locate(PageKind.GRAPHS, selection))
-    notice = await load_graphs(page, sources)
-    graphs = [
-        (metric.title, metric.format_value(values[-1]), draw_chart(values, metric))
-        for metric in METRICS
-        if (values := metric.select_values(page.usage))
-    ]
-    return {"graphs": graphs, "notices": [notice] if notice else []}
-
-
 async def _load_history(sources: PageDataSources, selection: Selection) -> Values:
-    history = await load_table(_locate(PageKind.HISTORY, selection), sources)
+    history = await load_table(selection.locate(PageKind.HISTORY), sources)
     assert history is not None
     return {"listing": list_table(history, history.rows)}
 
 
 async def _load_diff(sources: PageDataSources, selection: Selection) -> Values:
-    return {"diff": await load_table(_locate(PageKind.DIFF, selection), sources)}
+    return {"diff": await load_table(selection.locate(PageKind.DIFF), sources)}
 
 
 async def _load_log_filter(sources: PageDataSources, selection: Selection) -> Values:
@@ -151,7 +133,7 @@ async def _load_log_filter(sources: PageDataSources, selection: Selection) -> Va
 
 
 async def _load_logs(sources: PageDataSources, selection: Selection) -> Values:
-    location = _locate(PageKind.LOGS, selection)
+    location = selection.locate(PageKind.LOGS)
     tasks = get_objects(sources).tasks.values()
     count = 1 if selection.slot else sum(task_matches_page(task, location) for task in tasks)
     # The tail applies to each container. Matches may all be in one, so a search does not split it.
@@ -213,6 +195,7 @@ async def _load_images(sources: PageDataSources, selection: Selection) -> Values
 async def _load_hosts(sources: PageDataSources, selection: Selection) -> Values:
     reply = await sources.client.get_ingress()
     routes = [route for route in reply.routes if selection.project in ("", route.service.project)]
+    routes = [status for status in routes if selection.route in ("", status.route.url)]
     view = IngressView(replace(reply, routes=tuple(routes)), sources.clock.unix_s())
     names = view.list_names()
     tones = [Tone.GOOD if status.state == RouteState.UP else Tone.WARNING for status, _ in names]
@@ -221,15 +204,21 @@ async def _load_hosts(sources: PageDataSources, selection: Selection) -> Values:
 
 
 async def _load_events(sources: PageDataSources, selection: Selection) -> Values:
+    now_s = sources.clock.unix_s()
+    since_s, until_s = (
+        selection.get_range(now_s).resolve(now_s) if selection.range_query else (None, None)
+    )
     reply = await sources.client.list_events(
         project=selection.project,
         service=selection.service,
         node=selection.node,
         kinds=[EventKind.VOLUME] if selection.volume else [],
+        since_unix_s=since_s,
+        until_unix_s=until_s,
     )
     volume = f"{selection.project}/{selection.volume}"
     events = [event for event in reply.events if not selection.volume or event.subject == volume]
-    table = EventsView(events, sources.clock.unix_s()).table()
+    table = EventsView(events, now_s, shows_times=True).table()
     tones = [_TONE_BY_EVENT_LEVEL.get(event.level, Tone.DIM) for event in events]
     return {"listing": list_table(table, events, selection.search, ("LEVEL", tones))}
 
@@ -366,7 +355,7 @@ LOADER_BY_PANEL: Final[Mapping[str, Loader]] = {
     "diagnosis": diagnosis_panels.load_service_diagnosis,
     "explain": diagnosis_panels.load_explanation,
     "replicas": _make_list_loader(PageKind.TASKS, REPLICAS_MAX),
-    "graphs": _load_graphs,
+    "graphs": load_graphs,
     "history": _load_history,
     "diff": _load_diff,
     "log-filter": _load_log_filter,

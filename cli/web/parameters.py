@@ -18,14 +18,18 @@ from dray.cli.dashboard.core.changes import (
     StartServices,
     StopService,
 )
+from dray.cli.dashboard.core.graphs import DEFAULT_RANGE_S, TimeRange
+from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.shell_command import SHELL_COMMAND
 from dray.cli.web.volume_actions import BackUpVolume, RestoreVolume, VolumeAction
 from dray.errors import InvalidRequest, NotFound
 from dray.model import Availability, ServiceKey
+from dray.units import format_duration, parse_duration
 from dray.views import ExecStart, Silence, TaskTarget, TerminalSize
 
 TEXT_LENGTH_MAX: Final = 1_000  # characters
 NUMBER_DIGITS_MAX: Final = 9
+TIME_DIGITS_MAX: Final = 10
 TERMINAL_CELLS_MAX: Final = 10_000  # columns or rows
 
 
@@ -44,6 +48,10 @@ class Selection:
         previous: 1: the logs of the previous containers.
         node: A node's name.
         volume: A volume of the project, as `dray volume ls` names it.
+        route: The URL of a route of the service.
+        last: The length of a time range that ends now, such as "24h".
+        since: The start of a time range, in Unix seconds.
+        until: The end of a time range, in Unix seconds.
     """
 
     project: str = ""
@@ -57,6 +65,37 @@ class Selection:
     previous: int = 0
     node: str = ""
     volume: str = ""
+    route: str = ""
+    last: str = ""
+    since: int = 0
+    until: int = 0
+
+    @property
+    def range_query(self) -> dict[str, str | int]:
+        """The parameters that have chosen a time range; empty: none has."""
+        query: dict[str, str | int] = {"last": self.last, "since": self.since, "until": self.until}
+        return {name: value for name, value in query.items() if value}
+
+    def get_range(self, now_s: float) -> TimeRange:
+        """Return the chosen time range; without a start or a length, it is an hour long."""
+        if self.since:
+            return TimeRange(max(1, (self.until or now_s) - self.since), self.until)
+        return TimeRange(parse_duration(self.last) if self.last else DEFAULT_RANGE_S, self.until)
+
+    def locate(self, kind: PageKind) -> PageLocation:
+        """Return the TUI's page of a kind with this subject."""
+        services = (self.service,) if self.service else ()
+        return PageLocation(
+            kind, self.project, services, node=self.node, revision=self.revision, route=self.route
+        )
+
+
+def encode_range(time_range: TimeRange) -> dict[str, str | int]:
+    """Return the parameters that choose a time range."""
+    duration_s, until_s = map(round, time_range)
+    if not until_s:
+        return {"last": format_duration(duration_s)}
+    return {"since": until_s - duration_s, "until": until_s}
 
 
 def parse_selection(query: Mapping[str, str]) -> Selection:
@@ -65,7 +104,7 @@ def parse_selection(query: Mapping[str, str]) -> Selection:
     Raises:
         InvalidRequest: A value is too long, or not a number.
     """
-    return Selection(
+    selection = Selection(
         project=_get_text(query, "project", ""),
         service=_get_text(query, "service", ""),
         slot=_get_number(query, "slot", "0"),
@@ -77,7 +116,15 @@ def parse_selection(query: Mapping[str, str]) -> Selection:
         previous=_get_number(query, "previous", "0"),
         node=_get_text(query, "node", ""),
         volume=_get_text(query, "volume", ""),
+        route=_get_text(query, "route", ""),
+        last=_get_text(query, "last", ""),
+        since=_get_number(query, "since", "0", TIME_DIGITS_MAX),
+        until=_get_number(query, "until", "0", TIME_DIGITS_MAX),
     )
+    is_empty = selection.last and parse_duration(selection.last) < 1
+    if is_empty or 0 < selection.until <= selection.since:
+        raise InvalidRequest("the end of a time range must be after its start")
+    return selection
 
 
 def parse_change(action: str, query: Mapping[str, str]) -> ClusterChange | VolumeAction:
@@ -175,8 +222,13 @@ def _get_text(query: Mapping[str, str], name: str, default: str | None = None) -
     return text
 
 
-def _get_number(query: Mapping[str, str], name: str, default: str | None = None) -> int:
+def _get_number(
+    query: Mapping[str, str],
+    name: str,
+    default: str | None = None,
+    digits_max: int = NUMBER_DIGITS_MAX,
+) -> int:
     text = _get_text(query, name, default)
-    if not text.isdecimal() or len(text) > NUMBER_DIGITS_MAX:
-        raise InvalidRequest(f"{name} must be an integer of at most {NUMBER_DIGITS_MAX} digits")
+    if not text.isdecimal() or len(text) > digits_max:
+        raise InvalidRequest(f"{name} must be an integer of at most {digits_max} digits")
     return int(text)

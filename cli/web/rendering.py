@@ -1,21 +1,20 @@
-"""Renders the dashboard's templates, which escape every value, and its charts."""
+"""Renders the dashboard's templates, which escape every value."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from importlib.resources import files
 from typing import Final
 from urllib.parse import urlencode
-from xml.etree import ElementTree
 
 import jinja2
-import leather
 from markupsafe import Markup
 
-from dray.cli.dashboard.core.graphs import HISTORY_MINUTES, GraphedMetric
+from dray.cli.dashboard.core.graphs import TimeRange
 from dray.cli.dashboard.core.styled_text import strip_control_characters
 from dray.cli.views.tables import Shortened
 from dray.cli.views.text import format_age, format_timestamp
+from dray.cli.web.parameters import encode_range
 from dray.cluster.service_addresses import describe_route
 from dray.names import run_name
 from dray.views.text import format_commit, pluralize
@@ -23,11 +22,16 @@ from dray.views.text import format_commit, pluralize
 _LONG_VALUE: Final = Markup(
     '<details class="long"><summary><span>{}</span></summary><div>{}</div></details>'
 )
-CHART_WIDTH: Final = 400  # SVG units; the page scales it
-CHART_HEIGHT: Final = 170
+RANGE_PRESETS: Final = {
+    "1 h": TimeRange(3_600),
+    "6 h": TimeRange(21_600),
+    "24 h": TimeRange(86_400),
+    "7 d": TimeRange(604_800),
+}
 
 
-def _build_url(path: str, **parameters: str | int) -> str:
+def build_url(path: str, **parameters: str | int) -> str:
+    """Return the URL of a page, without the parameters that are empty."""
     query = urlencode({name: value for name, value in parameters.items() if value})
     return f"{path}?{query}" if query else path
 
@@ -66,7 +70,9 @@ _ENVIRONMENT: Final = jinja2.Environment(
     lstrip_blocks=True,
 )
 _ENVIRONMENT.globals.update(
-    url=_build_url,
+    url=build_url,
+    encode_range=encode_range,
+    range_presets=RANGE_PRESETS,
     format_age=format_age,
     format_commit=format_commit,
     format_timestamp=format_timestamp,
@@ -79,27 +85,3 @@ _ENVIRONMENT.globals.update(
 def render(template: str, values: Mapping[str, object]) -> str:
     """Return the HTML of a template."""
     return _ENVIRONMENT.get_template(template).render(values)
-
-
-def draw_chart(values: Sequence[int], metric: GraphedMetric) -> Markup:
-    """Return an SVG line chart of one value per minute, the newest last; CSS sets its colours."""
-    top = metric.choose_axis_top(values[-HISTORY_MINUTES:])
-    points = list(enumerate(values[-HISTORY_MINUTES:], start=1 - min(len(values), HISTORY_MINUTES)))
-    span = max(2, len(points) // 2 * 2)  # minutes; even, for the tick in the middle
-    chart = leather.Chart()
-    chart.add_x_scale(-span, 0)
-    chart.add_y_scale(0, top)
-    chart.add_x_axis(
-        ticks=[-span, -span // 2, 0],
-        tick_formatter=lambda minute, *_: f"{-minute} min ago" if minute else "now",
-    )
-    chart.add_y_axis(
-        ticks=[0, top // 2, top], tick_formatter=lambda value, *_: metric.format_value(value)
-    )
-    chart.add_line(points if len(points) > 1 else points * 2)  # one point is drawn as a dot
-    svg = ElementTree.Element(
-        "svg", viewBox=f"-20 0 {CHART_WIDTH + 30} {CHART_HEIGHT}"
-    )  # with labels
-    svg.set("aria-hidden", "true")  # the caption has the figures
-    svg.append(chart.to_svg_group(CHART_WIDTH, CHART_HEIGHT))
-    return Markup(ElementTree.tostring(svg, encoding="unicode"))  # noqa: S704 - serialized XML

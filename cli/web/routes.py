@@ -29,6 +29,7 @@ from dray.cli.web.parameters import Selection, parse_change, parse_selection
 from dray.cli.web.rendering import render
 from dray.cli.web.shell import relay_shell
 from dray.cli.web.volume_actions import VolumeAction, preview_volume_action, start_volume_action
+from dray.clock import SystemClock
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, Unavailable
 from dray.response_warnings import label_warning, receive_warnings
 from dray.utils.timeouts import cancel_and_wait
@@ -45,6 +46,7 @@ _PAGE_BY_PATH: Final = {
     "/node": "node",
     "/domains": "domains",
     "/hosts": "domains",  # its former path
+    "/route": "route",
     "/jobs": "jobs",
     "/volumes": "volumes",
     "/volume": "volume",
@@ -58,10 +60,13 @@ _STATIC_FILES: Final = {
     for name, media_type in (
         ("dashboard.css", "text/css"),
         ("dashboard.js", "text/javascript"),
+        ("graphs.css", "text/css"),
+        ("graphs.js", "text/javascript"),
         ("icon.svg", "image/svg+xml"),
         ("logs.js", "text/javascript"),
         ("prose.js", "text/javascript"),
         ("shell.js", "text/javascript"),
+        ("times.js", "text/javascript"),
         ("xterm/addon-fit.mjs", "text/javascript"),
         ("xterm/xterm.css", "text/css"),
         ("xterm/xterm.mjs", "text/javascript"),
@@ -173,7 +178,8 @@ def _encode_report(state: str, text: str, warnings: Sequence[str]) -> str:
 
 async def _get_page(request: Request) -> Response:
     page, selection = _PAGE_BY_PATH[request.scope["path"]], parse_selection(request.query_params)
-    return HTMLResponse(render(f"pages/{page}.html", {"page": page, "selection": selection}))
+    values = {"page": page, "selection": selection, "now_s": SystemClock().unix_s()}
+    return HTMLResponse(render(f"pages/{page}.html", values))
 
 
 async def _get_static_file(request: Request) -> Response:

@@ -26,7 +26,7 @@ class PageKind(enum.Enum):
     SECRETS = "secrets"
     """Names of secrets and configs."""
     GRAPHS = "graphs"
-    """The resource usage of the last hour."""
+    """The recorded usage and requests."""
     HISTORY = "history"
     DIFF = "diff"
     VALUES = "values"
@@ -68,6 +68,8 @@ class PageLocation:
         revision: Of the service, for a diff.
         object_key: Of the object whose values are shown.
         is_previous: For logs: those of the previous containers.
+        route: For graphs: the URL of a route of the service.
+        bounds_unix_s: For events: only those from the first time to the second.
     """
 
     kind: PageKind
@@ -78,6 +80,8 @@ class PageLocation:
     revision: int = 0
     object_key: str = ""
     is_previous: bool = False
+    route: str = ""
+    bounds_unix_s: tuple[float, float] | None = None
 
     @property
     def service(self) -> str:
@@ -87,8 +91,8 @@ class PageLocation:
     @property
     def subject(self) -> str:
         """The page's subject, as users write it."""
-        if self.node:
-            return self.node
+        if self.node or self.route:
+            return self.node or self.route
         if not self.services:
             return self.project
         names = ", ".join(self.services)

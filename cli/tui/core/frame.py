@@ -9,7 +9,7 @@ from itertools import zip_longest
 from typing import Final
 
 from dray.cli.dashboard.core.details import detail_lines, details_title
-from dray.cli.dashboard.core.graphs import GraphPage, graph_lines
+from dray.cli.dashboard.core.graph_page import GraphPage
 from dray.cli.dashboard.core.list_pages import ListRow, node_tone
 from dray.cli.dashboard.core.page_locations import TABS, PageKind, PageLocation
 from dray.cli.dashboard.core.page_state import ListPage, TextLine, TextPage
@@ -24,6 +24,7 @@ from dray.cli.dashboard.core.styled_text import (
     truncate,
     wrap_words,
 )
+from dray.cli.tui.core.graph_lines import draw_graph_page
 from dray.cli.tui.core.input_handling import Session
 from dray.cli.tui.core.key_bindings import (
     COMMANDS,
@@ -394,11 +395,7 @@ def _page_lines(session: Session, width: int, height: int, now_s: float) -> list
     if isinstance(page, TextPage):
         lines = _text_page_lines(page, width, height)
     elif isinstance(page, GraphPage):
-        indent = Span(" ")
-        lines = [
-            line._replace(spans=(indent, *line.spans))
-            for line in graph_lines(page.usage, width - 2, height)
-        ]
+        lines = draw_graph_page(page, width, height)
     else:
         assert isinstance(page, ListPage)
         above = (

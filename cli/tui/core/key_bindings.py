@@ -8,7 +8,7 @@ from typing import Final
 from dray.cli.dashboard.core.page_locations import TABS, TEXT_PAGES, PageKind, PageLocation
 from dray.cli.dashboard.core.page_state import TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import Tone
-from dray.cli.tui.core.actions import cluster_changes, log_pages, navigation
+from dray.cli.tui.core.actions import cluster_changes, log_pages, navigation, time_ranges
 from dray.cli.tui.core.effects import Effect
 from dray.cli.tui.core.state import Command, Prompt, SessionState
 from dray.model import Availability
@@ -31,6 +31,7 @@ _PAGES_WITH_SCALE: Final = _SERVICE_PAGES - {PageKind.JOBS}
 _PAGES_WITH_LOGS: Final = _PAGES_ABOUT_A_SERVICE - {PageKind.LOGS} | {PageKind.PROJECTS}
 _NODE_PAGES: Final = frozenset({PageKind.NODES})
 _LOG_PAGES: Final = frozenset({PageKind.LOGS})
+_GRAPH_PAGES: Final = frozenset({PageKind.GRAPHS})
 _STORAGE_PAGES: Final = frozenset({PageKind.IMAGES, PageKind.VOLUMES})
 _VOLUME_PAGES: Final = frozenset({PageKind.VOLUMES})
 _MARKABLE_PAGES: Final = _OBJECT_PAGES - {PageKind.EVENTS} | _STORAGE_PAGES
@@ -174,9 +175,9 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
         Command(
             "graphs",
             "u",
-            "show graphs of the last hour",
+            "show graphs of usage and requests",
             navigation.make_open_page_handler(PageKind.GRAPHS),
-            _PAGES_ABOUT_A_SERVICE | {PageKind.PROJECTS, PageKind.NODES},
+            _PAGES_ABOUT_A_SERVICE | {PageKind.PROJECTS, PageKind.NODES, PageKind.ROUTES},
         ),
         Command(
             "history",
@@ -498,6 +499,73 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "save",
             "file",
             navigation.default_file_name,
+        ),
+    ),
+    "Graphs": (
+        Command(
+            "range",
+            "i",
+            "show another range: 24h, or a start and an end: 9h 8h",
+            time_ranges.set_range,
+            _GRAPH_PAGES,
+            "range",
+            "from [to]",
+        ),
+        Command(
+            "earlier",
+            "< ,",
+            "move the cursor back in time",
+            time_ranges.make_cursor_handler(-1),
+            _GRAPH_PAGES,
+            "earlier",
+        ),
+        Command(
+            "later",
+            "> .",
+            "move the cursor forward",
+            time_ranges.make_cursor_handler(1),
+            _GRAPH_PAGES,
+            "later",
+        ),
+        Command(
+            "zoom-in",
+            "+",
+            "zoom in on the cursor",
+            time_ranges.make_zoom_handler(1 / 3),
+            _GRAPH_PAGES,
+            "zoom",
+        ),
+        Command("zoom-out", "-", "zoom out", time_ranges.make_zoom_handler(3), _GRAPH_PAGES),
+        Command(
+            "to-next-mark",
+            "n",
+            "move the cursor to the next mark, such as a release",
+            time_ranges.make_mark_handler(1),
+            _GRAPH_PAGES,
+            "mark",
+        ),
+        Command(
+            "to-prior-mark",
+            "N",
+            "move the cursor to the previous mark",
+            time_ranges.make_mark_handler(-1),
+            _GRAPH_PAGES,
+        ),
+        Command(
+            "range-logs",
+            "l",
+            "read the logs around the cursor, or from the start of the range",
+            time_ranges.show_logs,
+            _GRAPH_PAGES,
+            "logs",
+        ),
+        Command(
+            "range-events",
+            "v",
+            "list the events of the range",
+            time_ranges.show_events,
+            _GRAPH_PAGES,
+            "events",
         ),
     ),
     "Move": (

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from dray.cli.dashboard.core.cluster_state import ClusterState
-from dray.cli.dashboard.core.graphs import GraphPage
+from dray.cli.dashboard.core.graph_page import GraphPage
 from dray.cli.dashboard.core.list_pages import summarize_service_state
 from dray.cli.dashboard.core.page_locations import TEXT_PAGES, PageKind, PageLocation
 from dray.cli.dashboard.core.page_state import ListPage, Page, TextPage

@@ -46,7 +46,7 @@ def test_keys_open_a_failing_tasks_shell_and_revert_its_service(
         screen.type("exit\r")
         screen.wait(_is_task_selected, "the screen is back")
         screen.type("u")
-        screen.wait(lambda text: "graphs of seen/web.1" in text and "at most" in text, "its hour")
+        screen.wait(lambda text: "graphs of seen/web" in text and " to now" in text, "its hour")
         screen.type("\x1b")
         screen.wait(_is_task_selected, "the list is back")
         screen.type("!ps seen/web\r")

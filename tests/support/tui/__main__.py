@@ -21,7 +21,7 @@ PICTURES: Final = {
     "services": "2 down down",
     "tasks": "down enter down down down enter down down",
     "logs": "down enter down down down l",
-    "graphs": "down enter down down down u",
+    "graphs": "down u i 2 4 h enter",
     "explain": "down enter down down down e",
     "history": "down enter down down down h",
     "revert": "down enter down down down h down V",

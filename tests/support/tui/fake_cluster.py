@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from dray.cli.views.diagnosis import complete_problem
-from dray.errors import Unavailable
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -48,10 +46,10 @@ from dray.views import (
     DiffRevisionsResponse,
     ExplainServiceResponse,
     GetIngressResponse,
+    GetMetricsResponse,
     GetNodeResponse,
     GetProjectResponse,
     GetServiceResponse,
-    GetUsageHistoryResponse,
     Job,
     ListAlertTargetsResponse,
     ListBackupsResponse,
@@ -92,7 +90,6 @@ from dray.views import (
     Silence,
     SlotState,
     SlotStateCount,
-    SlotUsage,
     SpecChange,
     StorageAnswer,
     StorageRemoval,
@@ -102,14 +99,13 @@ from dray.views import (
     StreamLogsResponse,
     Task,
     UpdateNodeResponse,
-    UsageHistory,
     UsageQuery,
-    UsageSeries,
     Verdict,
     WatchKind,
     WatchResponse,
 )
 from tests.support.builders import CLUSTER_ID, GIB, a_node, a_port, a_record, a_service, task_id
+from tests.support.tui.fake_history import build_history
 
 __all__ = ["HEADER", "NOW_S", "FakeClient", "a_screen_node", "a_screen_task", "shop"]
 
@@ -224,15 +220,6 @@ def shop() -> list[ObjectChange]:
     ]
 
 
-def hour(seed: int, low: int, high: int) -> tuple[int, ...]:
-    """Return 60 values that wander between two others, always the same."""
-    rng, at, values = random.Random(seed), 0.4, []
-    for _ in range(60):
-        at = min(1.0, max(0.0, at + rng.uniform(-0.18, 0.18)))
-        values.append(round(low + at * (high - low)))
-    return tuple(values)
-
-
 class FakeClient:
     """Answers from a list of objects.
 
@@ -247,7 +234,7 @@ class FakeClient:
         self.objects = objects
         self.calls: list[tuple[Any, ...]] = []
         self.refusal: Exception | None = None
-        self.silent_nodes: frozenset[str] = frozenset()
+        self.metric_queries: list[dict[str, Any]] = []
 
     async def watch(
         self, kinds: Sequence[WatchKind], project: str = "", **_: Any
@@ -328,25 +315,12 @@ class FakeClient:
             ),
         )
 
-    async def get_usage_history(
-        self, node: str, query: UsageQuery = NO_SLOTS
-    ) -> GetUsageHistoryResponse:
-        """Return an hour of ups and downs; some nodes may not respond."""
-        if node in self.silent_nodes:
-            raise Unavailable("no response")
-        cpu, memory = hour(1, 90, 420), hour(2, 300 * MIB, 420 * MIB)
-        used = UsageSeries(
-            cpu, memory, hour(3, 9_000, 80_000), hour(4, 9_000, 1_900_000), hour(1, 900, 28_000)
-        )
-        tasks = [each.task for each in self.objects if each.task]
-        slots = tuple(
-            SlotUsage(each.slot, used)
-            for each in tasks
-            if each.node_name == node
-            and each.slot.project == query.project
-            and query.service in ("", each.slot.service)
-        )
-        return GetUsageHistoryResponse(HEADER, UsageHistory(60.0, used, slots))
+    async def get_metrics(
+        self, project: str = "", service: str = "", **query: Any
+    ) -> GetMetricsResponse:
+        """Return a range of the last week, with a slow release, a leak and an outage."""
+        self.metric_queries.append({"project": project, "service": service, **query})
+        return build_history(HEADER, NOW_S, project, service, **query)
 
     async def list_nodes(self) -> ListNodesResponse:
         """Return all nodes."""

@@ -141,13 +141,18 @@ def check_sibling(page, cluster):
 
 
 def check_power_cuts(page, cluster):
-    """The open page follows the cluster without its node; without a quorum it shows its age."""
+    """The open page moves to another node's address; without a quorum it shows its age."""
     address = page.goto("/nodes").server_addr()["ipAddress"]
     expect(page.locator("#nodes")).to_contain_text("ready")
     lost = next(host for host in cluster.lab.hosts if host.address == address)
+    page.evaluate("window.isSamePage = true")
     lost.power_off()
     expect(page.locator("#nodes tr", has_text=lost.name)).to_contain_text("down")
     expect(page.locator("#failure")).to_be_hidden()
+    with page.expect_response("**/api/panels/nodes*") as moved:
+        assert page.evaluate("window.isSamePage")  # neither a reload nor a login came between
+    assert moved.value.ok
+    assert moved.value.server_addr()["ipAddress"] != address
     address = page.reload().server_addr()["ipAddress"]
     expect(page.locator("#nodes tr", has_text=lost.name)).to_contain_text("down")
     next(host for host in cluster.lab.hosts if host.is_on() and host.address != address).power_off()

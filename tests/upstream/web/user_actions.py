@@ -22,6 +22,7 @@ PATH_BY_NAME = {
     "nodes": "/nodes",
     "node": "/node?node=host1",
     "domains": "/domains",
+    "route": f"/route?{WEB}&route=https://shop.example.test&last=24h",
     "jobs": "/jobs",
     "runs": "/jobs?project=shop&service=report",
     "volumes": "/volumes",
@@ -175,7 +176,7 @@ def check_backup_and_restore(page, cluster):
 def check_healthy_overview(page):
     """Once the failures are repaired, all is well, and the test's traffic and backup show."""
     visit(page, f"/service?{WEB}")
-    expect(page.locator("#graphs figure")).to_have_count(5)
+    expect(page.get_by_role("slider", name="CPU")).to_be_visible()
     visit(page, "/")
     expect(page.locator("#verdict h1")).to_have_text(re.compile("All is well|All containers run"))
     expect(

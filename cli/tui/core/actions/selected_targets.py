@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.page_state import ListPage
@@ -11,12 +11,6 @@ from dray.views import Job, Node, Problem, Project, Service, Task
 
 if TYPE_CHECKING:
     from dray.cli.tui.core.state import SessionState
-
-
-_PER_SLOT_PAGES: Final = (
-    PageKind.LOGS,
-    PageKind.GRAPHS,
-)  # the other pages are about whole services
 
 
 def selected_services(session: SessionState) -> list[ServiceKey]:
@@ -56,13 +50,19 @@ def page_for_selection(session: SessionState, kind: PageKind) -> PageLocation | 
         return PageLocation(kind, chosen[0].name)
     if len(chosen) == 1 and isinstance(chosen[0], Node):
         return PageLocation(kind, node=chosen[0].record.name)
+    if len(chosen) == 1 and place.kind is PageKind.ROUTES:
+        url, target = chosen[0][:2]
+        project, _, service = target.rpartition(":")[0].partition("/")
+        return PageLocation(kind, project, (service,), route=url)
     services = selected_services(session)
     if not services or len({service.project for service in services}) > 1:
         return None
+    if kind is PageKind.GRAPHS and len(services) > 1:
+        return PageLocation(kind, services[0].project)
     slots = {value.slot.slot for value in chosen if isinstance(value, Task)}
     return PageLocation(
         kind,
         services[0].project,
         tuple(service.service for service in services),
-        tuple(sorted(slots)) if len(services) == 1 and kind in _PER_SLOT_PAGES else (),
+        tuple(sorted(slots)) if len(services) == 1 and kind is PageKind.LOGS else (),
     )

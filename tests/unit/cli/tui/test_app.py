@@ -132,12 +132,18 @@ async def test_pages_list_images_volumes_secrets_configs_and_routes() -> None:
         await screen.press(": c m enter", "shop/password", "secret", "db", "shop/site")
 
 
-async def test_hourly_graphs_name_nodes_without_history() -> None:
-    """A node that does not respond is named, and the others are shown."""
+async def test_graphs_take_a_range_whose_marks_lead_to_logs_and_events() -> None:
+    """The cursor jumps to a release, and zooming keeps it."""
     async with shown(PageKind.SERVICES) as screen:
-        screen.client.silent_nodes = frozenset({"n3"})
-        await screen.press("down down down down u", "graphs of shop/web", "% now, at most ")
-        await screen.press("", "incomplete: n3 does not respond", "60 min ago")
+        await screen.press("down down down down u", "graphs of shop/web", "at most ", " to now")
+        await screen.press("i 2 4 h enter", "node n2 is down", "█·█")
+        await screen.press("n", "cursor: ", "release 7 of shop by ann")
+        await screen.press("+", "cursor: ")
+        await screen.press(". . , v", "events of shop/web")
+        await screen.press("escape l", "logs of shop/web")
+        await screen.press("escape i 1 h space 2 h enter", "Type a start in the past")
+        last = screen.client.metric_queries[-1]
+        assert last["until_unix_s"] - last["since_unix_s"] == pytest.approx(8 * 3_600)
 
 
 async def test_pages_show_job_results_events_and_explanations() -> None:

@@ -48,7 +48,6 @@ async def test_the_pages_together_render_every_panel_with_cluster_data():
     assert 'href="/logs?project=shop&amp;service=web"' in panels["problems"]
     assert "1 unhealthy" in panels["services"]
     assert panels["replicas"].index("web.3") < panels["replicas"].index("web.1")
-    assert panels["graphs"].count("<svg") == 5
     assert "<ins>registry.example/web:1.4</ins>" in panels["diff"]
     assert "cannot connect to db:5432: connection refused" in panels["logs"]  # without colour codes
     assert "shop/db.1" in panels["volumes"]

@@ -9,7 +9,7 @@ from html import unescape
 
 import pytest
 
-from dray.cli.dashboard.core.graphs import METRICS
+from dray.cli.views.metrics import METRICS
 from dray.cli.web import permissions
 from dray.cli.web.permissions import TTL_S
 from dray.cli.web.service_urls import list_addresses
@@ -239,4 +239,4 @@ def test_the_labels_of_an_axis_differ(highest):
     for metric in METRICS:
         top = metric.choose_axis_top([0, highest])
         assert top >= highest
-        assert len({metric.format_value(value) for value in (0, top // 2, top)}) == 3
+        assert len({metric.format_value(value) for value in (0, top / 2, top)}) == 3
