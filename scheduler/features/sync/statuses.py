@@ -36,6 +36,7 @@ from dray.scheduler.features.sync.core.forges import (
 )
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
 from dray.scheduler.features.sync.git import resolve_host
+from dray.scheduler.features.sync.previews.core.branches import is_obsolete
 from dray.scheduler.features.sync.storage import read_credentials, update_sync
 from dray.scheduler.features.sync.worker import SyncContext
 from dray.scheduler.store.core.records import SyncRecord
@@ -135,6 +136,8 @@ class StatusReporter:
     ) -> float | None:
         """Send a status if one is due; return when to check again, or None for the next change."""
         environment = self._environment
+        if is_obsolete(environment.mirror.snapshot, sync):  # its commit keeps the result
+            return None
         async with login.lock:  # so that only one preview tries a token that is refused
             if (blocked_s := login.retry_at_s - environment.clock.monotonic_s()) > 0:
                 return blocked_s

@@ -22,15 +22,17 @@ from dray.scheduler.features.alerts.sender import identify_service, send_message
 from dray.scheduler.features.projects.core import problems as services
 from dray.scheduler.store.core.alert_records import AlertTargetRecord
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import alert_target_key
-from dray.scheduler.store.interface import Put
+from dray.scheduler.store.core.keys import alert_target_key, preview_key
+from dray.scheduler.store.core.preview_records import PREVIEW_LABEL, PreviewOrigin
+from dray.scheduler.store.core.records import SyncRecord
+from dray.scheduler.store.interface import Delete, Put
 from dray.utils.backoff import Backoff
-from dray.views import AlertTarget, LogLine, LogLines, Problem, Verdict
+from dray.views import AlertTarget, LogLine, LogLines, Problem, SyncSpec, Verdict
 from dray.views.text import format_last_output
 from tests.contract.client.commands import run_command
 from tests.contract.client.rig import FakeRelay, cluster, project_of, running
 from tests.contract.sync.rig import FENCE, run_in_background
-from tests.support.builders import a_node, a_service, a_slot, a_task, task_id
+from tests.support.builders import a_node, a_service, a_slot, a_task, an_id, task_id
 
 TIMEOUT_S = 120.0  # each message starts a process
 HOSTILE = b"\x1b[31m<script>alert(1)</script> @everyone <!channel> [x](http://e.test)\x07"
@@ -141,6 +143,31 @@ async def test_a_crash_loop_alert_survives_a_failing_target_and_leader_changes()
             assert (await root.list_problems("shop", with_ended=True)).problems[0].ended_unix_s
             await root.set_alert_target(receiver.url, AlertTarget(is_heartbeat=True))
             assert await receiver.next_accepted() is None
+
+
+async def test_a_preview_is_diagnosed_only_on_request_and_raises_no_alert(monkeypatch):
+    """The same crash loop is a problem once its project is no preview."""
+    monkeypatch.setattr(tracking, "RECOVERY_S", 3600.0)
+    task, polled = a_task(1, a_slot(1)), asyncio.Event()
+    store_log = loop.ProblemLoop._store_log
+    monkeypatch.setattr(loop.ProblemLoop, "_store_log", lambda it: polled.set() or store_log(it))
+    async with cluster() as made, made.client() as root:
+        await made.register(a_node(1))
+        await root.apply_project(
+            replace(project_of(a_service(replicas=1)), labels=(PREVIEW_LABEL,))
+        )
+        sync = SyncRecord("shop", SyncSpec("/r"), an_id(1), preview=PreviewOrigin("site", "x"))
+        await made.write(Put(preview_key("shop"), encode(sync)))
+        await made.assign({1: [task]})
+        made.report(replace(running(task), restarts=3, short_runs_s=(1.0,) * 3))
+        made.lead()
+        async with run_in_background(made.first.alerts.run(FENCE)):
+            await asyncio.wait_for(polled.wait(), TIMEOUT_S)
+            assert not (await root.list_problems("shop")).problems
+            assert not (await root.list_problems(with_diagnosis=True)).diagnosis.problems
+            assert (await root.list_problems("shop", with_diagnosis=True)).diagnosis.problems
+            await made.write(Delete(preview_key("shop")))
+            await wait_until_stored(made, bool)
 
 
 async def test_a_problem_whose_symptom_is_gone_is_listed_as_no_longer_seen(monkeypatch):

@@ -6,23 +6,25 @@ from dataclasses import replace
 import pytest
 
 from dray.errors import AlreadyExists, FailedPrecondition, PermissionDenied
+from dray.images import project_image_name
 from dray.model import MountKind, ProjectSpec, ServiceKey
 from dray.scheduler.features.sync.git import Repository
 from dray.scheduler.features.sync.previews import loops
-from dray.scheduler.features.sync.previews.core import branches
+from dray.scheduler.features.sync.previews.core import branches, removal
 from dray.scheduler.planning.reconcile.actions import DeleteProject
 from dray.scheduler.planning.reconcile.data.protection import resolve_defaults
 from dray.scheduler.planning.round.transactions import _operations_for_change
 from dray.scheduler.state.core.ingress.routes import ingress_targets
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.records import IngressKey
+from dray.scheduler.store.core.records import IngressKey, ProjectRecord, VolumePin
 from dray.scheduler.store.core.volume_records import ProtectionRecord
 from dray.scheduler.store.interface import Put
 from dray.utils.backoff import Backoff
-from dray.views import ProtectionDefaults, Role, SyncSpec, SyncState, User
+from dray.views import ProtectionDefaults, Role, StoredImage, SyncSpec, SyncState, User
 from tests.contract.client.rig import DEADLINE_S
 from tests.contract.sync.rig import compose, fetch, run_in_background, sync_rig
+from tests.support.builders import a_node
 
 pytestmark = pytest.mark.usefixtures("loader_in_thread", "long_timeouts")
 ROUTE = {"ingress": [{"host": "${DRAY_PREVIEW:-www}.example.com", "port": 80}]}
@@ -278,6 +280,34 @@ async def test_idle_branch_loses_its_preview_until_its_next_commit(remote):
         await settle(rig, "shop--y")
         await git(rig, "branch", "-f", "x", "main")
         await settle(rig, "shop--x", "shop--y")
+
+
+async def test_removal_takes_only_the_previews_own_volumes_and_images(remote):
+    """It includes the volumes of earlier commits, and spares a project that a user has taken."""
+    async with sync_rig(remote) as rig:
+        await rig.add(SITE, previews=("*",))
+        await git(rig, "branch", "x")
+        await git(rig, "branch", "y")
+        await settle(rig, "shop--x", "shop--y")
+        pins = (
+            VolumePin("shop--x", "shop--x_earlier", a_node(1).node_id, 0.0),
+            VolumePin("shop--x", "shop--x_found", a_node(1).node_id, 0.0, is_adopted=True),
+        )
+        taken = ProjectRecord(ProjectSpec("shop--y"))  # by `dray up` under an older leader
+        await rig.made.write(
+            Put(keys.project_key("shop--y"), encode(taken)),
+            *(Put(keys.volume_key(pin.project, pin.volume), encode(pin)) for pin in pins),
+        )
+        await rig.client.remove_sync("shop")
+        await wait_until(rig, lambda: rig.snapshot.projects["shop--x"].is_removing)
+        await wait_until(rig, lambda: "shop--y" not in rig.snapshot.syncs)
+        projects = rig.snapshot.projects
+        assert [volume.name for volume in projects["shop--x"].spec.volumes] == ["shop--x_earlier"]
+        assert projects["shop--y"] == taken
+        assert "shop--x" in rig.snapshot.syncs  # until the planner has deleted the project
+        own, other = (project_image_name(name, "app:0") for name in ("shop--x", "shop--xy"))
+        image = StoredImage("sha256:1", (own, other, "app:1"))
+        assert removal.list_image_names(rig.snapshot, "shop--x", [image]) == [own]
 
 
 async def test_user_needs_the_right_to_the_previews(remote, https):

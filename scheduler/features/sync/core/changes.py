@@ -24,10 +24,10 @@ from dray.scheduler.features.sync.previews.core.branches import (
     mark_removing,
 )
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import build_log_key, sync_key, sync_record_key
+from dray.scheduler.store.core.keys import build_log_key, preview_key, sync_key, sync_record_key
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.interface import Compare, CompareField, Delete, Put
+from dray.scheduler.store.interface import Compare, CompareField, Delete, Operation, Put
 
 SYNCS_MAX: Final = 100
 SYNCS_PER_USER_MAX: Final = 20  # except for admins
@@ -120,7 +120,9 @@ def remove_sync(snapshot: Snapshot, project: str, call: WriteContext) -> Draft:
     """Remove a sync, even an unreadable one. Its project stays, and its previews are removed."""
     if (sync := snapshot.syncs.get(project)) and sync.preview:
         return _remove_preview(snapshot, sync, call)
-    if sync_key(check_project_name(project)) not in snapshot.damaged:
+    if snapshot.damaged.keys().isdisjoint(
+        (sync_key(check_project_name(project)), preview_key(project))
+    ):
         find_sync(snapshot, project)
     return _draft_write(snapshot, project, None, call, views.RemoveSyncResponse())
 
@@ -163,8 +165,16 @@ def _draft_write(
     key = sync_record_key(sync) if sync else sync_key(project)
     check_revision(f"the sync of {project}", call.if_revision, snapshot.mod_revisions.get(key, 0))
     syncs = {name: other for name, other in {**snapshot.syncs, project: sync}.items() if other}
-    removal = (Delete(key), Delete(build_log_key(project)))
-    operations = removal if sync is None else (Put(key, encode(sync)),)
+    operations: list[Operation] = (
+        [Put(key, encode(sync))] if sync else [Delete(key), Delete(build_log_key(project))]
+    )
+    if not (sync and sync.preview) and preview_key(project) in snapshot.mod_revisions:
+        operations.append(
+            Delete(preview_key(project))
+        )  # unreadable, or replaced under an older leader
     return Draft(
-        (compare_unchanged(snapshot, key),), operations, replace(snapshot, syncs=syncs), reply
+        (compare_unchanged(snapshot, key),),
+        tuple(operations),
+        replace(snapshot, syncs=syncs),
+        reply,
     )

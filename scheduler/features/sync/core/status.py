@@ -52,7 +52,7 @@ def describe_syncs(state: ClusterState, project: str = "") -> tuple[Sync, ...]:
     syncs += (
         Sync(key.parts[0], SyncSpec("", ""), SyncState.ERROR, problems=damage)
         for key in map(parse_key, state.snapshot.damaged)
-        if key is not None and key.kind is KeyKind.SYNC and project in ("", key.parts[0])
+        if key and key.kind in (KeyKind.SYNC, KeyKind.PREVIEW) and project in ("", key.parts[0])
     )
     return tuple(sorted(syncs, key=lambda sync: sync.project))
 
