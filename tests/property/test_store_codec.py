@@ -27,6 +27,7 @@ from dray.model import (
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_text
 from dray.scheduler.store.core import (
     alert_records,
+    build_records,
     dns_records,
     image_records,
     kept_records,
@@ -85,6 +86,7 @@ RECORD_MODULES = [
         kept_records,
         volume_records,
         web_records,
+        build_records,
         preview_records,
         status_records,
         release_records,
@@ -186,6 +188,7 @@ def test_record_classes_and_protobuf_messages_have_the_same_names() -> None:
             alert_records,
             dns_records,
             image_records,
+            build_records,
             preview_records,
             status_records,
             release_records,

@@ -14,6 +14,7 @@ from typing import Final
 from dray.api.v1 import types_pb2
 from dray.cluster.builds import BuildOrder, BuiltImage
 from dray.cluster.commit_builds import CommitBuild
+from dray.cluster.notices import NoticeKind
 from dray.cluster.platforms import (
     choose_platforms,
     find_targets,
@@ -69,7 +70,7 @@ from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.interface import Compare, Put
 from dray.utils.concurrency import gather_or_cancel
 from dray.utils.polling import poll
-from dray.views import BuildState, LocalBuild, Node, SyncBuild, Task
+from dray.views import BuildState, FileNotice, LocalBuild, Node, SyncBuild, Task
 
 NODES_TRIED_MAX: Final = 5
 _NODES_TIMEOUT_S: Final = 5.0  # for live nodes to reconnect to a new leader
@@ -136,11 +137,12 @@ class CommitImages:
             images |= self._built
         names = {s.name: b.step.image for b in pulled for s in self._runners[b.step.service]}
         local = tuple(_describe_image(build, images[build.step.image]) for build in own)
-        request = replace(loaded.submission.images, builds=local)
+        request, files = replace(loaded.submission.images, builds=local), loaded.submission.files
+        files = replace(files, notices=(*map(_describe_pull, pulled), *files.notices))
         return replace(
             loaded,
             project=keep_built_images(loaded.project, names, stored, ""),
-            submission=replace(loaded.submission, images=request),
+            submission=replace(loaded.submission, images=request, files=files),
         )
 
     async def _read_nodes(self) -> None:
@@ -375,6 +377,13 @@ class CommitImages:
         """Keep the clean-up from removing an image before its release is stored."""
         if (cleanup := self._api.app.get(ImageHandlers).cleanup) is not None:
             cleanup.protect_upload(self._name_on_nodes(reference))
+
+
+def _describe_pull(build: CommitBuild) -> FileNotice:
+    """Tell a user who expects a build why commits to its context deploy nothing."""
+    service = build.step.service
+    text = f"the image of {service} is pulled; `pull_policy: build` builds it instead"
+    return FileNotice(NoticeKind.FILE.name, service, text)
 
 
 def _describe_image(build: CommitBuild, image: SyncImage) -> LocalBuild:

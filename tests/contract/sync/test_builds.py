@@ -200,7 +200,7 @@ async def test_an_image_from_ci_is_pulled_even_when_its_next_tag_is_late(remote)
     web = {"build": "web", "image": "registry.test/web:1"}
     async with build_rig(remote) as (rig, nodes):
         nodes.registry.add(web["image"])
-        await rig.add(WEB | project(web=web))
+        assert "web is pulled" in " ".join((await rig.add(WEB | project(web=web))).warnings)
         assert rig.images == {"web": web["image"]}
         web["image"] = "registry.test/web:2"
         await rig.push(project(web=web))

@@ -45,8 +45,6 @@ def _describe_build(loaded: Loaded, build: Build, commit: _Commit) -> CommitBuil
     service, listed = services[build.service], build.options.get("platforms") or ()
     platforms: Any = [service["platform"]] if service.get("platform") else listed
     may_pull = bool(service.get("image")) and service.get("pull_policy") != "build"
-    if isinstance(listed, list) and len(listed) > 1:  # as `docker compose up`, it builds only one
-        build = replace(build, options={**build.options, "platforms": []})
     try:
         step = describe_build_step(loaded, build)
     except FailedPrecondition as error:
