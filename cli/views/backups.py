@@ -118,7 +118,8 @@ def list_protection_warnings(volumes: Sequence[ProtectedVolume]) -> Iterator[str
     for volume in volumes:
         name = f"{volume.project}/{volume.volume}"
         if volume.backups.problem:
-            yield f"{name} is not backed up: {volume.backups.problem}"
+            state = "has no new backup" if volume.backups.succeeded_unix_s else "is not backed up"
+            yield f"{name} {state}: {volume.backups.problem}"
         if volume.verifications.problem:
             yield f"the backup of {name} is not verified: {volume.verifications.problem}"
         if volume.warning:

@@ -145,7 +145,7 @@ def _describe_backup(volume: ProtectedVolume | None, now_s: float) -> tuple[str,
     if not volume.backups.succeeded_unix_s:
         return f"none yet, to {volume.target}", Tone.WARNING
     text = f"{format_age(volume.backups.succeeded_unix_s, now_s)} ago, to {volume.target}"
-    warning = volume.warning or ("" if volume.schedule else "no schedule")
+    warning = "; ".join(filter(None, ("" if volume.schedule else "no schedule", volume.warning)))
     return (f"{text}; {warning}", Tone.WARNING) if warning else (text, Tone.GOOD)
 
 

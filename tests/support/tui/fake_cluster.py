@@ -379,7 +379,9 @@ class FakeClient:
         """Return a route with a certificate."""
         route = IngressRoute("shop.example.com", 80)
         issuer = "acme https://acme.example/directory"
-        status = RouteStatus(ServiceKey("shop", "web"), route, issuer, NOW_S + 60 * 86_400)
+        status = RouteStatus(
+            ServiceKey("shop", "web"), route, issuer, NOW_S + 60 * 86_400, state="up"
+        )
         return GetIngressResponse(HEADER, is_enabled=True, routes=(status,))
 
     async def remove_project(self, project: str, write: Any = None) -> RemoveProjectResponse:
