@@ -206,7 +206,7 @@ def check_viewer_cannot_act(browser, cluster, directory):
         )
         assert status == 403
         cluster.dray("user", "rm", "eve")
-        expect(page.locator("#failure")).to_contain_text("does not respond")
+        expect(page.locator("#failure")).to_contain_text("eve was removed")
         expect(page.locator("#failure")).to_contain_text("last updated at")
     assert cluster.json("history", "shop/db")[0]["revision"] == before
 

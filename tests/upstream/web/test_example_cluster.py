@@ -66,7 +66,7 @@ def build_healthy_cluster():
         objects.append(ObjectChange(project=Project(project, slots=running)))
     dashboard, saved = diagnose(Dashboard(objects)), RunHistory(NOW_S - 10_800)
     backups = tuple(
-        ProtectedVolume(*name.split("/"), target="offsite", backups=saved)
+        ProtectedVolume(*name.split("/"), target="offsite", schedule="@daily", backups=saved)
         for name in ("blog/content", "shop/pgdata", "shop/uploads")
     )
     copy = ReplicatedVolume("shop", "pgdata", replicas=(Replica("n3", age_s=8),))
