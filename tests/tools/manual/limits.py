@@ -38,6 +38,7 @@ from dray.scheduler.features.credentials.core import deploy_keys
 from dray.scheduler.features.credentials.deploy_keys import _OIDC_SESSION_TTL_S
 from dray.scheduler.features.sync.core import build_log, changes, release, tree
 from dray.scheduler.features.sync.git import GitLimits
+from dray.scheduler.features.sync.previews.core import branches
 from dray.scheduler.leader.store_maintenance import COMPACTION_INTERVAL_S, HISTORY_RETENTION_S
 from dray.scheduler.nodes.relays import RELAYS_MAX
 from dray.scheduler.planning.reconcile.jobs import RUN_HISTORY_MAX
@@ -191,6 +192,11 @@ def render_syncs() -> str:
             f"one per project, {changes.SYNCS_MAX} in all, {changes.SYNCS_PER_USER_MAX} for a user "
             "who is not an admin"
         ),
+        "previews": (
+            f"{branches.PREVIEWS_PER_SYNC_MAX} of a sync, {branches.PREVIEWS_MAX} in all; a sync "
+            f"follows {branches.BRANCHES_MAX} branches"
+        ),
+        "`DRAY_PREVIEW`": f"{branches.LABEL_LENGTH_MAX} characters",
         "a fetch": (
             f"{format_time(git.fetch_timeout_s)}; it needs {format_size(git.free_bytes_min)} free "
             "on the leader"
