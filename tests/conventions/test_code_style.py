@@ -21,6 +21,7 @@ SUPERVISORS: Final = frozenset(
         ("scheduler/features/volumes/runner.py", "_drive"),
         ("scheduler/features/ingress/dns/worker.py", "_serve"),
         ("scheduler/features/ingress/dns/worker.py", "_try_job"),
+        ("scheduler/features/sync/statuses.py", "_follow"),
         ("scheduler/features/sync/worker.py", "run"),
         ("scheduler/features/takeovers/loop.py", "_drive"),
         ("scheduler/features/volumes/backups/loop.py", "_execute"),

@@ -36,7 +36,7 @@ services:
     depends_on: {db: {condition: service_healthy}}
     deploy: {placement: {constraints: [node.hostname == host4]}}
   db:
-    image: dray-test/postgres:1
+    build: db  # a preview uses no image that only the nodes have
     secrets: [db_password]
     volumes: ["data:/data"]
     healthcheck: {test: [CMD, pg_isready, -h, 127.0.0.1, -U, shop], interval: 2s, start_period: 90s}
@@ -115,6 +115,7 @@ class Team(Cluster):
     def add_sync(self):
         """Follow the guide. The interval is so long that only webhooks start a deployment."""
         files = {"compose.yaml": COMPOSE, "app/shop.py": SHOP}
+        files["db/Dockerfile"] = "FROM dray-test/postgres:1\nENV PGDATA=/data/pg\n"
         files[".env"] = "SITE=shop.test\nPASSWORD=word\n"
         files["preview.env"] = "SITE=${DRAY_PREVIEW}.preview.test\nPASSWORD=word\n"
         self.repository.commit(files)
@@ -167,7 +168,7 @@ class Team(Cluster):
 
         def find_build():
             build = self.read("sync", "ls", "shop")[0]["build"]
-            return build if build["commit"] == commit and build["node"] else None
+            return build if build and build["commit"] == commit and build["node"] else None
 
         node = self.wait(find_build, "the build begins")["node"]
         if role == "builder":

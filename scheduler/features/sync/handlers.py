@@ -256,8 +256,8 @@ class SyncHandlers(Handlers):
         except FailedPrecondition as error:
             if error.hint == PULL_FAILURE_HINT:
                 error.hint = (
-                    "push the image or correct its name; for a new login, add the sync again "
-                    "with --replace and --registry-auth"
+                    "push the image or correct its name; for a new login, run "
+                    f"`dray sync set {release.sync.project} --registry-auth REGISTRY`"
                 )
             raise
         dropped = [notice.message for notice in notices if notice.kind in _DROPPED_RESTART_KINDS]

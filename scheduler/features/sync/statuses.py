@@ -27,7 +27,6 @@ from dray.scheduler.features.sync.core.commit_status import (
     choose_status,
 )
 from dray.scheduler.features.sync.core.forges import (
-    Api,
     CommitStatus,
     Outcome,
     StatusRequest,
@@ -57,11 +56,7 @@ _BUSY_STATUSES: Final = (
     HTTPStatus.TOO_MANY_REQUESTS,
 )
 # From an API that has accepted statuses: the commit is gone, or has this state already (GitLab).
-_NEEDLESS_STATUSES: Final = (
-    HTTPStatus.BAD_REQUEST,
-    HTTPStatus.NOT_FOUND,
-    HTTPStatus.UNPROCESSABLE_CONTENT,
-)
+_NEEDLESS_STATUSES: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_CONTENT)
 
 
 @dataclass(slots=True, weakref_slot=True)
@@ -94,7 +89,7 @@ class StatusReporter:
                 while True:
                     await mirror.wait_changed(revision)
                     snapshot = mirror.snapshot
-                    for project in differing_keys(known, snapshot.syncs):
+                    for project in _list_changed(known, snapshot.syncs):
                         if project in self._wakes:
                             self._wakes[project].set()
                         elif project in snapshot.syncs:
@@ -129,7 +124,9 @@ class StatusReporter:
 
     def _get_login(self, sync: SyncRecord) -> _Login:
         # GitLab may refuse a token only on a protected branch, which must not block the previews.
-        return self._logins.setdefault((sync.request_id, sync.preview is not None), _Login())
+        login = self._logins.setdefault((sync.request_id, sync.preview is not None), _Login())
+        login.api = login.api or (sync.reported.api if sync.reported else "")
+        return login
 
     async def _report_next(
         self, sync: SyncRecord, login: _Login, executor: Executor
@@ -148,7 +145,6 @@ class StatusReporter:
             status = choose_status(self._states.current(), sync)
             if status is None:
                 return choose_interval_s(sync, environment.clock.unix_s())
-            login.api = login.api or (sync.reported.api if sync.reported else "")
             if status.outcome is Outcome.PENDING:
                 await self._store(sync, ReportedStatus(status.commit, "", login.api))
             try:
@@ -191,14 +187,17 @@ class StatusReporter:
         credentials = read_credentials(self._environment.sealer, sync)
         run_in_thread, codes = asyncio.get_running_loop().run_in_executor, []
         tls = await run_in_thread(executor, create_client_context, credentials.ca_certificates)
-        apis: tuple[Api, ...] = list_apis(sync.spec.url)
-        for api in [known for known in apis if known == login.api] or apis:
+        for api in sorted(list_apis(sync.spec.url), key=lambda api: api != login.api):
             request = build_request(api, sync.project, sync.spec, credentials, status)
             addresses = await run_in_thread(executor, resolve_host, request.server, allowed_hosts)
             codes.append(code := await _post(request, addresses, tls))
-            if code == HTTPStatus.CREATED or (api == login.api and code in _NEEDLESS_STATUSES):
+            is_gone = code == HTTPStatus.NOT_FOUND and status.outcome is Outcome.CANCELLED
+            is_needless = api == login.api and (is_gone or code in _NEEDLESS_STATUSES)
+            if code == HTTPStatus.CREATED or is_needless:
                 login.api = api.value
                 return
+            if api == login.api and code != HTTPStatus.NOT_FOUND:  # the server is still that kind
+                break
         message = f"{request.server.host} has responded with {', '.join(map(str, codes))}"
         if any(
             code >= HTTPStatus.INTERNAL_SERVER_ERROR or code in _BUSY_STATUSES for code in codes
@@ -227,6 +226,15 @@ class StatusReporter:
 
 class _InternalServerError(Unavailable):
     """The API has responded with the status 500."""
+
+
+def _list_changed(old: Mapping[str, SyncRecord], new: Mapping[str, SyncRecord]) -> set[str]:
+    """Return the syncs that have changed, with their previews, which a pause stops too."""
+    changed = set(differing_keys(old, new))
+    syncs = new.values() if changed else ()
+    return changed | {
+        sync.project for sync in syncs if sync.preview and sync.preview.parent in changed
+    }
 
 
 async def _post(request: StatusRequest, addresses: list[str], tls: ssl.SSLContext) -> int:

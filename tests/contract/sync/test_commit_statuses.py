@@ -96,6 +96,7 @@ def report(rig, allowed_hosts=()):
     return run_in_background(statuses.StatusReporter(rig.made.first.app, context).run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forge", APIS, indirect=True)
 async def test_each_api_gets_every_outcome_and_no_text_of_the_files(remote, forge):
     """A new leader ends the pending status of a commit that was superseded meanwhile."""

@@ -82,9 +82,8 @@ def _describe_head(state: ClusterState, sync: SyncRecord) -> CommitStatus | None
         case SyncState.PENDING | SyncState.PROGRESSING:
             return CommitStatus(head, Outcome.PENDING, "deploying")
         case SyncState.SYNCED | SyncState.DRIFTED:
-            link = next(
-                (route.url for route in iter_project_routes(state.snapshot, sync.project)), ""
-            )
+            urls = (route.url for route in iter_project_routes(state.snapshot, sync.project))
+            link = min(urls, key=len, default="")
             text = f"running at {link}" if link else "running"
             return CommitStatus(head, Outcome.SUCCESS, text, link)
         case _:

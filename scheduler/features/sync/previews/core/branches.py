@@ -242,6 +242,7 @@ def _inherit_settings(sync: SyncRecord, parent: SyncRecord, branch: str) -> Sync
         user=parent.user,
         user_created_unix_s=parent.user_created_unix_s,
         credentials_user=parent.credentials_user,
+        reported=sync.reported if sync.spec.url == spec.url else None,
         credentials=b"",
         sealed_by=0,
         requested_run=sync.requested_run + 1,
