@@ -104,7 +104,7 @@ class Night:
         if image := releases.get(minute):
             await self._deploy(image)
         elif minute == KILL:
-            text = "shop/worker.1 failed: exit code 137: it was killed for lack of memory"
+            text = "shop/worker.1 failed: it was killed: out of memory, the node was full"
             await self._add_event(now_s, EventKind.TASK, "shop/worker.1", text, "task failed")
         elif minute == OUTAGE:
             verdict = encode(NodeVerdict(node_id(3), now_s))
@@ -169,7 +169,7 @@ class Night:
                 ),
                 routes={a_key(): LoadedRoutes(a_key())},
             )
-        requests = count_requests(600 + minute % 11, 1.5 if is_slow else 0.04, 450 * is_down)
+        requests = count_requests(600 + minute % 11, 0.7 if is_slow else 0.15, 450 * is_down)
         state = LeaderState(replace(self.made.observed, nodes=nodes), usage)
         return state, {(a_key(), URL): requests}
 

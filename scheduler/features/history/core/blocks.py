@@ -1,17 +1,19 @@
 """Encodes, reads and merges blocks: the rows and marks of some minutes of one hour.
 
-A block is never changed. It is a header with the sizes of the first two sections, and then:
+A block is never changed. It is a header with the sizes of the first three sections, each of
+which is compressed lines of JSON:
 
-1. The marks, compressed, as one JSON list per line.
-2. The index, compressed: a sorted line of JSON for each `RowKey`, with the summary of its rows.
-3. The rows of each key that has several, compressed separately.
+1. The marks.
+2. The sorted keys, which are mostly the same from block to block.
+3. An entry for each key: its minutes, and its only row, or the summary and place of its rows.
+4. The rows of each key that has several, compressed separately.
 
-So a graph of hours reads only the indexes, and one of minutes only its own rows. The checksums of
-the compression detect damage.
+So a graph of hours reads no rows, and one of minutes only its own. Checksums detect damage.
 """
 
 from __future__ import annotations
 
+import functools
 import heapq
 import io
 import json
@@ -20,9 +22,9 @@ import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import astuple
-from itertools import groupby
+from itertools import accumulate, groupby, pairwise, repeat
 from operator import itemgetter
-from typing import IO, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple
 
 from dray.scheduler.features.history.core.marks import NODE
 from dray.scheduler.features.history.core.rows import Row, RowKey, Summary
@@ -32,7 +34,7 @@ from dray.views import Mark
 HOUR_MINUTES: Final = 60
 ALL_MINUTES: Final = (1 << HOUR_MINUTES) - 1
 MARKS_MAX: Final = 300  # of one block
-_HEADER: Final = struct.Struct("<II")
+_HEADER: Final = struct.Struct("<III")
 _SECTION_BYTES_MAX: Final = 256 << 20
 _encode_json: Final = json.JSONEncoder(separators=(",", ":")).encode
 
@@ -71,19 +73,21 @@ class Block:
         header = file.read(_HEADER.size)
         if len(header) < _HEADER.size:
             raise DamagedBlock(block_id)
-        self._marks_bytes, self._index_bytes = _HEADER.unpack(header)
+        self._offsets = tuple(accumulate(_HEADER.unpack(header), initial=_HEADER.size))
 
     def read_marks(self, *, only_of_nodes: bool = False) -> Iterator[Mark]:
         """Yield the marks."""
-        for line in self._read_section(0, self._marks_bytes).splitlines():
+        for line in self._read(*self._offsets[0:2]).splitlines():
             if not only_of_nodes or f',"{NODE}",'.encode() in line:
                 yield Mark(*json.loads(line))
 
-    def read_index(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield each key with its entry, both still encoded, since a query skips most of them."""
-        for line in io.BytesIO(self._read_section(self._marks_bytes, self._index_bytes)):
-            key, _, entry = line.partition(b"\t")
-            yield key, entry
+    def read_keys(self) -> Sequence[bytes]:
+        """Return the keys, still encoded; the same object while blocks have the same keys."""
+        return _split_keys(self._read(*self._offsets[1:3]))
+
+    def read_entries(self) -> Iterator[bytes]:
+        """Return the entry of each key, still encoded, since a query skips most of them."""
+        return io.BytesIO(self._read(*self._offsets[2:4]))
 
     def read_rows(self, entry: bytes, skipped: int = 0) -> Iterator[tuple[int, Row]]:
         """Yield an entry's rows with their minutes of the hour, except the `skipped` minutes."""
@@ -100,34 +104,44 @@ class Block:
 
     def verify(self) -> None:
         """Check all checksums."""
-        self._read_section(0, self._marks_bytes)
-        for _, entry in self.read_index():
-            if place := json.loads(entry)[3:]:
+        for start, end in pairwise(self._offsets[:3]):
+            self._read(start, end)
+        for _, *rest in _decode_entries(self.read_entries()):
+            if place := rest[2:]:
                 self._read_rows_section(*place)
 
     def _read_rows_section(self, offset: int, size_bytes: int) -> bytes:
-        return self._read_section(self._marks_bytes + self._index_bytes + offset, size_bytes)
+        return self._read(self._offsets[3] + offset, self._offsets[3] + offset + size_bytes)
 
-    def _read_section(self, offset: int, size_bytes: int) -> bytes:
-        if size_bytes > _SECTION_BYTES_MAX:
+    def _read(self, start: int, end: int) -> bytes:
+        if end - start > _SECTION_BYTES_MAX:
             raise DamagedBlock(self.id)
-        self._file.seek(_HEADER.size + offset)
+        self._file.seek(start)
         try:
-            return zlib.decompress(self._file.read(size_bytes))
+            return zlib.decompress(self._file.read(end - start))
         except zlib.error as error:
             raise DamagedBlock(self.id) from error
 
 
 def decode_key(encoded: bytes) -> RowKey:
-    """Return the key of an index line."""
+    """Return a key of `Block.read_keys`."""
     table, subject, created_unix_s = json.loads(encoded)
     return RowKey(table, Subject(*subject), created_unix_s)
 
 
-def decode_summary(entry: bytes) -> Summary:
-    """Return the summary of all rows of an index line."""
-    minutes, sums, *rest = json.loads(entry.decode())
-    return Summary(minutes.bit_count(), sums, rest[0] if rest else sums)
+def decode_summaries(entries: Iterable[bytes]) -> Iterator[Summary]:
+    """Yield the summary of each entry's rows."""
+    for entry in _decode_entries(entries):
+        yield entry[0].bit_count(), entry[1], entry[2 if len(entry) > 2 else 1]
+
+
+def _decode_entries(entries: Iterable[bytes]) -> Any:
+    return json.loads(b"[%b]" % b",".join(entries))
+
+
+@functools.lru_cache(maxsize=1)
+def _split_keys(section: bytes) -> Sequence[bytes]:
+    return tuple(section.splitlines())
 
 
 def encode_block(rows: Mapping[RowKey, Mapping[int, Row]], marks: Iterable[Mark]) -> bytes:
@@ -149,7 +163,7 @@ def merge_blocks(blocks: Sequence[Block]) -> bytes:
     skipped = dict(list_skipped(block.id for block in blocks))
 
     def list_entries(block: Block) -> Iterator[tuple[bytes, bytes, Block]]:
-        return ((key, entry, block) for key, entry in block.read_index())
+        return zip(block.read_keys(), block.read_entries(), repeat(block))
 
     def merge_rows() -> Iterator[tuple[bytes, Mapping[int, Row]]]:
         entries = heapq.merge(*map(list_entries, blocks), key=itemgetter(0))
@@ -162,7 +176,7 @@ def merge_blocks(blocks: Sequence[Block]) -> bytes:
 
 
 def _encode(rows: Iterable[tuple[bytes, Mapping[int, Row]]], marks: Iterable[Mark]) -> bytes:
-    index, sections = bytearray(), bytearray()
+    keys, entries, sections = bytearray(), bytearray(), bytearray()
     for key, by_minute in rows:
         minutes = sum(1 << minute for minute in by_minute)
         if len(by_minute) == 1:
@@ -173,10 +187,11 @@ def _encode(rows: Iterable[tuple[bytes, Mapping[int, Row]]], marks: Iterable[Mar
             summary = list(map(sum, columns)), list(map(max, columns))
             entry = (minutes, *summary, len(sections), len(section))
             sections += section
-        index += b"%b\t%b\n" % (key, _encode_json(entry).encode())
+        keys += key + b"\n"
+        entries += _encode_json(entry).encode() + b"\n"
     lines = "\n".join(_encode_json(astuple(mark)) for mark in _limit_marks(marks))
-    first, second = zlib.compress(lines.encode()), zlib.compress(index)
-    return b"".join((_HEADER.pack(len(first), len(second)), first, second, sections))
+    first = [zlib.compress(section) for section in (lines.encode(), keys, entries)]
+    return b"".join((_HEADER.pack(*map(len, first)), *first, sections))
 
 
 def _limit_marks(marks: Iterable[Mark]) -> list[Mark]:

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import functools
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, compress
 from operator import add
-from typing import Final
+from typing import Final, TypeAlias
 
 from dray.scheduler.features.history.core.blocks import (
     HOUR_MINUTES,
     Block,
     decode_key,
-    decode_summary,
+    decode_summaries,
 )
 from dray.scheduler.features.history.core.grid import Grid
 from dray.scheduler.features.history.core.rows import (
@@ -30,8 +31,11 @@ from dray.views import MetricHistory, MetricSeries
 from dray.views.metrics import NO_DATA
 
 PARTS_MAX: Final = 2_000
-PART_POINTS_MAX: Final = 12_500  # of all parts together: 1.6 MB in a response
-PART_MINUTES_MAX: Final = 50_000  # beyond it, parts are read from the summaries of hours
+PART_POINTS_MAX: Final = 8_000  # of all parts together: 1 MB in a response
+PART_MINUTES_MAX: Final = 40_000  # beyond it, parts are read from the summaries of hours
+
+_Points: TypeAlias = dict[int, Summary]
+_Target: TypeAlias = tuple[_Points, int]  # where a key's rows go, and their number of metrics
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,31 +83,31 @@ class SeriesReader:
     def __init__(self, query: Query) -> None:
         self.parts: set[Subject] = set()
         self._query = query
-        self._matches: dict[bytes, tuple[Subject, str] | None] = {}
-        self._points: defaultdict[tuple[Subject, str], dict[int, Summary]] = defaultdict(dict)
+        self._points: defaultdict[tuple[Subject, str], _Points] = defaultdict(dict)
+        self._find_target = functools.cache(self._match)
+        self._last_keys: Sequence[bytes] = ()
+        self._targets: list[_Target | None] = []
 
     def find_parts(self, block: Block) -> None:
         """Add the parts that a block has to `parts`."""
-        for key, _ in block.read_index():
-            if key not in self._matches:
-                self._match(key)
+        if (keys := block.read_keys()) is not self._last_keys:
+            self._last_keys, self._targets = keys, list(map(self._find_target, keys))
 
     def add_block(self, block: Block, skipped: int, grid: Grid) -> None:
         """Add a block's rows, except those of the `skipped` minutes of its hour."""
-        offset = block.id.hour * HOUR_MINUTES - grid.start_minute
-        is_one_point = grid.step_minutes % HOUR_MINUTES == 0 and not skipped
-        for key, entry in block.read_index():
-            match = self._matches[key] if key in self._matches else self._match(key)
-            if match is None:
-                continue
-            points = self._points[match]
-            if is_one_point:
-                _add_summary(points, offset // grid.step_minutes, decode_summary(entry))
-                continue
+        self.find_parts(block)
+        if not (targets := list(filter(None, self._targets))):
+            return
+        entries = compress(block.read_entries(), self._targets)
+        offset, step = block.id.hour * HOUR_MINUTES - grid.start_minute, grid.step_minutes
+        if step % HOUR_MINUTES == 0 and not skipped:
+            for target, summary in zip(targets, decode_summaries(entries), strict=True):
+                _add_summary(target, offset // step, summary)
+            return
+        for target, entry in zip(targets, entries, strict=True):
             for minute, row in block.read_rows(entry, skipped):
-                number = (offset + minute) // grid.step_minutes
-                if 0 <= number < grid.point_count:
-                    _add_summary(points, number, Summary(1, row, row))
+                if 0 <= (number := (offset + minute) // step) < grid.point_count:
+                    _add_summary(target, number, (1, row, row))
 
     def build_history(self, subject: Subject, grid: Grid, now_minute: int) -> MetricHistory:
         """Return the series of the subject or of one of its parts."""
@@ -111,29 +115,32 @@ class SeriesReader:
         series = (_build_series(table, tables[table], grid.point_count) for table in tables)
         points, step = tables[USAGE] or tables[REQUESTS], grid.step_minutes
         missing = (
-            min(step, now_minute - start) - (points[number].row_count if number in points else 0)
+            min(step, now_minute - start) - (points[number][0] if number in points else 0)
             for number, start in enumerate(range(grid.start_minute, grid.end_minute, step))
         )
         return MetricHistory(*subject, tuple(chain(*series)), tuple(max(0, n) for n in missing))
 
-    def _match(self, encoded: bytes) -> tuple[Subject, str] | None:
+    def _match(self, encoded: bytes) -> _Target | None:
         key = decode_key(encoded)
-        subject = self._query.match(key)
-        if subject is not None and subject != self._query.subject and subject not in self.parts:
+        if (subject := self._query.match(key)) is None:
+            return None
+        if subject != self._query.subject and subject not in self.parts:
             if len(self.parts) > PARTS_MAX:
-                subject = None
-            else:
-                self.parts.add(subject)
-        match = self._matches[encoded] = None if subject is None else (subject, key.table)
-        return match
+                return None
+            self.parts.add(subject)
+        return self._points[subject, key.table], len(COLUMNS_BY_TABLE[key.table])
 
 
-def _add_summary(points: dict[int, Summary], number: int, new: Summary) -> None:
-    if (known := points.get(number)) is not None:
-        sums = list(map(add, known.sums, new.sums, strict=True))
-        peaks = [a if a > b else b for a, b in zip(known.peaks, new.peaks, strict=True)]
-        new = Summary(known.row_count + new.row_count, sums, peaks)
-    points[number] = new
+def _add_summary(target: _Target, number: int, new: Summary) -> None:
+    (points, metric_count), (row_count, sums, peaks) = target, new
+    if (known := points.get(number)) is None:
+        points[number] = row_count, sums, peaks[:metric_count]
+    else:
+        points[number] = (
+            known[0] + row_count,
+            list(map(add, known[1], sums, strict=True)),
+            list(map(max, known[2], peaks, strict=False)),
+        )
 
 
 def _build_series(table: str, points: Mapping[int, Summary], count: int) -> Iterator[MetricSeries]:

@@ -10,6 +10,8 @@ from dray.scheduler.state.core.traffic import RequestStats
 
 Row: TypeAlias = Sequence[int]
 """One number for each column of a table. Rows of `REQUESTS` go on with a histogram of durations."""
+Summary: TypeAlias = tuple[int, Row, Row]
+"""The number of some rows, and the sum and the maximum of each column."""
 
 USAGE: Final = "usage"
 DISK: Final = "disk"
@@ -40,14 +42,6 @@ class RowKey(NamedTuple):
     table: str
     subject: Subject
     created_unix_s: float = 0.0
-
-
-class Summary(NamedTuple):
-    """The sum and the maximum of each column over some rows."""
-
-    row_count: int
-    sums: Row
-    peaks: Row
 
 
 def compute_p95_s(histogram: Row) -> float | None:
