@@ -26,6 +26,7 @@ async def load_graphs(sources: PageDataSources, selection: Selection) -> Values:
         "start": reply.start_unix_s,
         "step": reply.step_s,
         "count": reply.point_count,
+        "missing": reply.total.missing_minutes,
         "graphs": [_encode_graph(graph, selection) for graph in list_graphs(reply)],
         "marks": [_encode_mark(mark) for mark in reply.marks],
     }

@@ -10,9 +10,14 @@ import re
 from typing import Final
 
 _EXPLICIT_INTRODUCTION: Final = "; its log ends with"
+_MEMORY_CAUSE: Final = (  # an event has it after the exit code
+    r": it was killed: out of memory, "
+    r"(?:over its limit \(raise that, or reduce its memory use\)|the node was full)(?=: |$)"
+)
 # Matches up to where the message without its quote ends.
 _INTRODUCTION_PATTERN: Final = re.compile(
     r"(?:exit code \d++(?: \(signal \d++\))?+(?:: it was killed, or ran out of memory)?+"
+    rf"(?:{_MEMORY_CAUSE})?+"
     r"|reduce its memory use\)|the node was full|health check failed(?!: exit code \d))(?=: )"
     rf"|(?={_EXPLICIT_INTRODUCTION})"
 )

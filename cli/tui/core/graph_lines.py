@@ -49,6 +49,10 @@ class _Columns:
         """Return the highest minute of a column, so that no spike is hidden; negative: no data."""
         return max(series.peaks[self.list_points(column)])
 
+    def lacks_data(self, column: int) -> bool:
+        """Return whether some minutes of a column have no data."""
+        return any(self._reply.total.missing_minutes[self.list_points(column)])
+
     def draw(self, label: str, cells: Sequence[tuple[str, Tone]]) -> Line:
         """Return a line with one character for each column, and the cursor."""
         toned = (
@@ -105,6 +109,7 @@ def _describe_graph(graph: Graph, columns: _Columns) -> Line:
         text = f"at most {text}, {_format_time(columns.get_time(column))}"
     parts = sorted(graph.parts, key=lambda part: -columns.read(part.series, column))
     shares = ", ".join(f"{part.name} {describe(part.series)}" for part in parts)
+    shares = shares if graph.part_count > 1 else ""
     title = Span(f" {graph.metric.title}  ", Tone.STRONG)
     return Line((title, Span(text), Span(f"  {shares}", Tone.DIM)))
 
@@ -115,9 +120,10 @@ def _draw_bars(graph: Graph, columns: _Columns, height: int) -> list[Line]:
     lines = []
     for row in reversed(range(height)):
         cells = []
-        for value in values:
+        for column, value in enumerate(values):
             filled = max(1, round(value / top * height * eighths)) - row * eighths
-            bar = (_BAR_CHARACTERS[max(0, min(filled, eighths))], Tone.SERIES_1)
+            tone = Tone.DIM if columns.lacks_data(column) else Tone.SERIES_1
+            bar = (_BAR_CHARACTERS[max(0, min(filled, eighths))], tone)
             cells.append(bar if value >= 0 else (" " if row else _GAP_CHARACTER, Tone.DIM))
         lines.append(columns.draw(graph.metric.format_value(top) * (row == height - 1), cells))
     return lines

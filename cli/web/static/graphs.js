@@ -4,7 +4,7 @@
 import { CLOCK, DAY } from "./times.js";
 
 const HEIGHT = 168;
-const MARGIN = { left: 66, right: 10, top: 18, bottom: 22 };
+const MARGIN = { left: 72, right: 10, top: 18, bottom: 22 };
 const TICK_SPACING_MIN = 72; // pixels
 const DRAG_MIN = 8; // pixels; less is a click
 const RANGE_S_MIN = 600;
@@ -13,7 +13,7 @@ const LISTED_MARKS_MAX = 8;
 const TICK_MINUTES = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1440, 2880, 10080];
 const SYMBOL_BY_KIND = { release: "▲", job: "●", restart: "↻", backup: "■", node: "✕" };
 
-const dayFormat = new Intl.DateTimeFormat([], { weekday: "short", day: "numeric" });
+const dayFormat = new Intl.DateTimeFormat([], { month: "short", day: "numeric" });
 const clockFormat = new Intl.DateTimeFormat([], CLOCK);
 const timeFormat = new Intl.DateTimeFormat([], { ...DAY, ...CLOCK });
 const formatSpan = (from, to) => (to ? timeFormat.formatRange(from * 1000, to * 1000) : timeFormat.format(from * 1000));
@@ -122,9 +122,9 @@ class Chart {
   draw() {
     this.width = this.plot.clientWidth;
     if (!this.width) return;
-    const { start, step, count, marks } = this.board.data, { lines, ticks } = this.graph;
+    const { start, step, count, marks, missing } = this.board.data, { lines, ticks } = this.graph;
     const getY = (height) => +(HEIGHT - MARGIN.bottom - (HEIGHT - MARGIN.top - MARGIN.bottom) * height / 1000).toFixed(1);
-    const shapes = listRuns(count, (at) => !lines[0].points[at])
+    const shapes = listRuns(count, (at) => !lines[0].points[at] || missing[at])
       .map((run) => this.drawBand(this.getX(run[0]), this.getX(run.at(-1) + 1), "gap"));
     ticks.forEach((text, at) => shapes.push(
       svg("path", { class: "grid", d: `M${MARGIN.left} ${getY(at * 500)}H${this.getX(count)}` }),
@@ -170,14 +170,17 @@ class Chart {
     const marks = data.marks.filter(isNear).sort((a, b) => rankMark(b) - rankMark(a)).slice(0, 3);
     const rows = anchor !== null ? [] : [
       ...lines.map((line) => html("p", {}, drawSwatch(line), html("span", {}, line.name || this.graph.title), " ", html("b", {}, describePoint(line.points[cursor])))),
+      ...(data.missing[cursor] && lines[0].points[cursor] ? [html("p", { class: "dim" }, `no data for ${data.missing[cursor]} min`)] : []),
       ...marks.map((mark) => html("p", { class: "note" }, drawSymbol(mark), `${clockFormat.format(mark.at * 1000)} ${mark.text}`)),
     ];
     this.tooltip.replaceChildren(html("p", { class: "dim" }, time), ...rows);
     this.plot.setAttribute("aria-valuetext", [time, ...rows.map((row) => row.textContent)].join("; "));
-    const { offsetWidth } = this.tooltip, left = x > this.width / 2 ? x - 12 - offsetWidth : x + 12;
-    const fits = left >= 0 && left + offsetWidth <= this.width;
-    this.tooltip.style.left = `${Math.max(0, Math.min(left, this.width - offsetWidth))}px`;
-    this.tooltip.style.top = `${fits ? MARGIN.top : HEIGHT}px`;
+    // Beside the cursor if the window has room, else above the chart, where no finger covers it.
+    const { offsetWidth, offsetHeight } = this.tooltip, box = this.plot.getBoundingClientRect();
+    const fits = (left) => box.left + left >= 0 && box.left + left + offsetWidth <= document.documentElement.clientWidth;
+    const beside = [x + 14, x - 14 - offsetWidth].find(fits);
+    this.tooltip.style.left = `${beside ?? Math.max(0, (this.width - offsetWidth) / 2)}px`;
+    this.tooltip.style.top = `${beside !== undefined ? MARGIN.top : box.top > offsetHeight ? -offsetHeight : HEIGHT}px`;
   }
 
   findPoint({ clientX }) {

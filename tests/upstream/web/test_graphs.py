@@ -21,7 +21,7 @@ pytestmark = pytest.mark.timeout(600)
 
 DAY = "/projects?project=shop&last=24h"
 ZONE = "Asia/Kolkata"
-AXIS_WIDTH, RIGHT_MARGIN = 66, 10
+AXIS_WIDTH, RIGHT_MARGIN = 72, 10
 
 
 def locate(chart, hours_ago):
@@ -55,7 +55,7 @@ def test_the_pointer_finds_each_cause_and_selects_a_range_that_leads_to_its_even
             NOW_S - fake_history.RELEASE * 3_600, ZoneInfo(ZONE)
         )
         expect(latency.locator(".tooltip")).to_contain_text(f"{released:%H:%M} release 7")
-        page.screenshot(path=SCREENSHOTS / "graphs.png")
+        page.screenshot(path=SCREENSHOTS / "graphs-pointer.png")
         page.mouse.move(*locate(latency, 15))
         page.mouse.down()
         page.mouse.move(*locate(latency, 12), steps=4)
@@ -80,7 +80,7 @@ def test_the_keyboard_reads_values_and_selects_a_range():
         chart.press("Home")
         expect(chart).to_have_attribute("aria-valuetext", re.compile(r"total [\d.]+ %.*; web"))
         data = page.locator("[data-graphs]").get_attribute("data-graphs")
-        dashboard.clock.advance(1_200)
+        dashboard.clock.set_unix(NOW_S + 1_200)
         page.evaluate("dispatchEvent(new Event('changed'))")
         expect(page.locator("[data-graphs]")).not_to_have_attribute("data-graphs", data)
         expect(chart).to_be_focused()

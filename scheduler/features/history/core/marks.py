@@ -16,6 +16,7 @@ from typing import Final
 from dray.cluster.quotes import omit_quote
 from dray.model import Event, EventKind, EventLevel
 from dray.scheduler.features.history.core.subjects import Subject
+from dray.scheduler.planning.wall_clock import WallClock
 from dray.scheduler.store.core.events import CHANGE_FIELD, project_of_event
 from dray.scheduler.store.core.release_records import ReleaseRecord
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
@@ -37,6 +38,7 @@ _KIND_BY_REASON: Final = {
     **dict.fromkeys(("update stopped", "reverted"), RELEASE),
     **dict.fromkeys(("run completed", "run ended", "run failed", "job failed"), JOB),
     **dict.fromkeys(("task failed", "task interrupted", "task stopped"), RESTART),
+    "killed for memory": RESTART,
     **dict.fromkeys(("node down", "node agent down", "node stalled", "node ready"), NODE),
     **dict.fromkeys(("node isolated", "node unreachable", "zone down", "zone ready"), NODE),
 }
@@ -135,7 +137,8 @@ def _find_outages(before: Snapshot | None, after: Snapshot, now_unix_s: float) -
         subject, verdict = f"node {node.name}", after.node_verdicts.get(node_id)
         if verdict is None:
             yield Mark(now_unix_s, 0.0, NODE, subject, f"{subject} is ready")
-        elif since_s := verdict.down_since_unix_s:
+        elif verdict.down_since_unix_s:
+            since_s = WallClock(after.clock_ahead_ms / 1000).to_date(verdict.down_since_unix_s)
             yield Mark(since_s, 0.0, NODE, subject, f"{subject} is down", is_failure=True)
 
 

@@ -54,6 +54,18 @@ def test_events_become_marks_once_and_without_the_output_of_programs():
     assert len(find_marks(with_events(*events[:3]), with_events(*events), 500)) == 1
 
 
+def test_the_mark_of_a_crash_keeps_the_lack_of_memory_as_its_cause():
+    """Output that only looks like that cause is left out."""
+    crash, cause = (
+        "shop/web.1 failed: exit code 137",
+        "it was killed: out of memory, the node was full",
+    )
+    texts = (f"{crash}: {cause}", f"{crash}: {cause}: hunter2", f"{crash}: {cause} hunter2")
+    events = (Event(1, 200, EventKind.TASK, WARNING, "shop/web.1", t, "task failed") for t in texts)
+    marks = find_marks(None, with_events(*events), 500)
+    assert [mark.message for mark in marks] == [texts[0], texts[0], crash]
+
+
 def test_releases_and_backups_are_marked_when_they_are_new():
     """A release that changes one service belongs to that service."""
     db, web = ReleasedService("db", 1), ReleasedService("web", 1)
