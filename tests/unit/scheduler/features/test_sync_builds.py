@@ -39,12 +39,12 @@ def list_paths(build):
 @pytest.mark.parametrize(
     ("text", "path", "is_ignored"),
     [
-        ("*.md", "docs/a.md", False),
-        ("**/*.md", "docs/a.md", True),
-        ("**.md", "docs/a.md", True),
-        ("docs/**.md", "docs/a.md", False),
-        ("\ufeff/docs/\r\n", "docs/a.md", True),
-        ("*\n! docs", "docs/a.md", False),
+        ("*.md", "text/a.md", False),
+        ("**/*.md", "text/a.md", True),
+        ("**.md", "text/a.md", True),
+        ("text/**.md", "text/a.md", False),
+        ("\ufeff/text/\r\n", "text/a.md", True),
+        ("*\n! text", "text/a.md", False),
         ("#a", "#a", False),
         (r"\#a", "#a", True),
     ],
