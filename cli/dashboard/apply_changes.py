@@ -18,6 +18,7 @@ from dray.cli.dashboard.core.changes import (
     RestartServices,
     RevertService,
     RunJob,
+    RunSync,
     ScaleServices,
     SetAvailability,
     SetSilence,
@@ -31,6 +32,7 @@ from dray.cli.dashboard.core.changes import (
     restart_confirmation,
     revert_confirmation,
     run_job_confirmation,
+    run_sync_confirmation,
     scale_confirmation,
     silence_confirmation,
     start_confirmation,
@@ -91,6 +93,9 @@ async def preview_change(
         case RunJob(service):
             await client.run_service(service.project, service.service, write=_DRY_RUN)
             return run_job_confirmation(change)
+        case RunSync(project):
+            await client.run_sync(project, _DRY_RUN)
+            return run_sync_confirmation(change)
         case RemoveServices():
             await _remove_project_or_services(change, client, _DRY_RUN)
             return remove_services_confirmation(change, services)
@@ -171,13 +176,19 @@ async def apply_change(change: ClusterChange, client: Client) -> None:
             await _set_silence(change, client, Write())
         case RunJob(service):
             await client.run_service(service.project, service.service)
+        case RunSync(project):
+            await client.run_sync(project)
         case RemoveServices():
             await _remove_project_or_services(change, client, Write())
         case RemoveImages():
-            if problems := await execute_prune_plans(client, change.prune_plans):
-                raise FailedPrecondition("; ".join(problems))
+            await _remove_images(change, client)
         case RemoveVolumes():
             await _remove_volumes(change, client)
+
+
+async def _remove_images(change: RemoveImages, client: Client) -> None:
+    if problems := await execute_prune_plans(client, change.prune_plans):
+        raise FailedPrecondition("; ".join(problems))
 
 
 def _replicas_by_service(change: ScaleServices) -> dict[str, int]:

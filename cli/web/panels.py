@@ -31,7 +31,7 @@ from dray.cli.views.problems import describe_failures, format_scope
 from dray.cli.views.risks import RisksView
 from dray.cli.views.storage import VolumesView
 from dray.cli.views.volume_replicas import UNKNOWN_AGES_WARNING
-from dray.cli.web import backup_panels, diagnosis_panels, overview
+from dray.cli.web import backup_panels, diagnosis_panels, overview, sync_panels
 from dray.cli.web.graph_panel import load_graphs
 from dray.cli.web.panel_values import ACTION_PROJECTS, Loader, Values, get_objects
 from dray.cli.web.parameters import Selection
@@ -351,6 +351,8 @@ LOADER_BY_PANEL: Final[Mapping[str, Loader]] = {
     "own-problems": diagnosis_panels.load_own_problems,
     "projects": _with_addresses(_make_list_loader(PageKind.PROJECTS)),
     "services": _with_addresses(_make_list_loader(PageKind.SERVICES)),
+    "sync": sync_panels.load_sync,
+    "build-log": sync_panels.load_build_log,
     "summary": _load_summary,
     "diagnosis": diagnosis_panels.load_service_diagnosis,
     "explain": diagnosis_panels.load_explanation,

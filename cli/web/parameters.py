@@ -12,6 +12,7 @@ from dray.cli.dashboard.core.changes import (
     RestartServices,
     RevertService,
     RunJob,
+    RunSync,
     ScaleServices,
     SetAvailability,
     SetSilence,
@@ -154,10 +155,10 @@ def parse_change(action: str, query: Mapping[str, str]) -> ClusterChange | Volum
             return StartServices(key.project, (key.service,))
         case "run":
             return RunJob(_get_service(query))
+        case "deploy":
+            return RunSync(_get_text(query, "project"))
         case "silence":
-            if not (duration_s := _get_number(query, "seconds")):
-                raise InvalidRequest("seconds must not be 0")
-            return SetSilence(_get_scope(query), duration_s)
+            return _parse_silence(query)
         case "unsilence":
             return SetSilence(_get_scope(query), 0)
         case "backup":
@@ -168,6 +169,12 @@ def parse_change(action: str, query: Mapping[str, str]) -> ClusterChange | Volum
             return RestoreVolume(project, volume, backup_id, node)
         case _:
             raise NotFound("there is no such action")
+
+
+def _parse_silence(query: Mapping[str, str]) -> SetSilence:
+    if not (duration_s := _get_number(query, "seconds")):
+        raise InvalidRequest("seconds must not be 0")
+    return SetSilence(_get_scope(query), duration_s)
 
 
 def _get_service(query: Mapping[str, str]) -> ServiceKey:

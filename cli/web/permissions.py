@@ -21,6 +21,7 @@ RPC_BY_ACTION: Final = {
     "revert": "RevertService",
     "promote": "PromoteService",
     "run": "RunService",
+    "deploy": "RunSync",
     "shell": "Exec",
     "backup": "BackUpVolume",
     "restore": "RestoreVolume",

@@ -41,6 +41,7 @@ _PAGE_BY_PATH: Final = {
     "/problems": "problems",
     "/projects": "projects",
     "/service": "service",
+    "/build": "build",
     "/logs": "logs",
     "/nodes": "nodes",
     "/node": "node",

@@ -17,7 +17,8 @@ async def load_subject(sources: PageDataSources, selection: Selection) -> Values
     project, service = selection.project, selection.service
     if selection.node and node_key(selection.node) not in objects.nodes:
         return _describe_missing("node", selection.node, "/nodes")
-    if project and project not in objects.projects:
+    # A sync creates its project only after the first build.
+    if project and project not in objects.projects and not (await client.list_syncs(project)).syncs:
         return _describe_missing("project", project, "/projects")
     if project and service and service_key(project, service) not in objects.services:
         for job in (await client.list_jobs(project)).jobs:

@@ -97,6 +97,13 @@ class RunJob:
 
 
 @dataclass(frozen=True, slots=True)
+class RunSync:
+    """Make a project's sync deploy the newest commit of its branch now."""
+
+    project: str
+
+
+@dataclass(frozen=True, slots=True)
 class SetSilence:
     """Keep the problems of a scope out of alerts; a duration of 0 ends that."""
 
@@ -141,6 +148,7 @@ ClusterChange: TypeAlias = (
     | StopService
     | StartServices
     | RunJob
+    | RunSync
     | SetSilence
     | RemoveServices
     | RemoveImages
@@ -297,6 +305,15 @@ def run_job_confirmation(change: RunJob) -> Confirmation:
     return Confirmation(
         change, f"Run {name} now", ("Its schedule stays as it is.",), f"{name} is running"
     )
+
+
+def run_sync_confirmation(change: RunSync) -> Confirmation:
+    """Return the confirmation for running a sync."""
+    lines = (
+        "The newest commit of its branch is built and deployed, unless it runs already.",
+        "A failed build is retried; a commit that was rolled back is not.",
+    )
+    return Confirmation(change, f"Deploy {change.project} now", lines, "the sync is running")
 
 
 def silence_confirmation(change: SetSilence) -> Confirmation:

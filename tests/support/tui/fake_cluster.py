@@ -45,6 +45,7 @@ from dray.views import (
     Diagnosis,
     DiffRevisionsResponse,
     ExplainServiceResponse,
+    GetBuildLogResponse,
     GetIngressResponse,
     GetMetricsResponse,
     GetNodeResponse,
@@ -63,6 +64,7 @@ from dray.views import (
     ListRevisionsResponse,
     ListRisksResponse,
     ListServicesResponse,
+    ListSyncsResponse,
     ListTasksResponse,
     LogLine,
     LogQuery,
@@ -468,6 +470,18 @@ class FakeClient:
     async def run_service(self, project: str, service: str, write: Any = None) -> None:
         """Record it."""
         self._note(write, "run", project, service)
+
+    async def list_syncs(self, project: str = "") -> ListSyncsResponse:
+        """Return none."""
+        return ListSyncsResponse(HEADER)
+
+    async def get_build_log(self, project: str) -> GetBuildLogResponse:
+        """Return no build."""
+        return GetBuildLogResponse(HEADER)
+
+    async def run_sync(self, project: str, write: Any = None) -> None:
+        """Record it."""
+        self._note(write, "deploy", project)
 
     async def set_silence(self, duration_s: float, write: Any, **scope: str) -> None:
         """Record it."""

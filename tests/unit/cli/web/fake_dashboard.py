@@ -31,7 +31,7 @@ WEB = "project=shop&service=web"
 PAGES = (
     *("/", "/projects", "/node?node=n2", "/volume?project=shop&volume=data", "/nodes", "/hosts"),
     *("/jobs", "/volumes", "/events", "/risks", "/spec?project=shop", f"/shell?{WEB}"),
-    *(f"/service?{WEB}&revision=3", f"/logs?{WEB}", "/problems", "/domains"),
+    *(f"/service?{WEB}&revision=3", f"/logs?{WEB}", "/problems", "/domains", "/build?project=shop"),
 )
 MARKUP = '"><script>alert(1)</script>'
 REVERT = NextAction("revert", "dray revert shop/web", "go back", "shop", "web", revision=2)

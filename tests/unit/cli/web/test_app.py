@@ -30,6 +30,7 @@ CALL_BY_ACTION = {
     f"scale?{WEB}&replicas=0": ("scale", "shop", {"web": 0}),
     f"revert?{WEB}&revision=2": ("revert", "shop", "web", 2),
     f"promote?{WEB}&revision=3": ("promote", "shop", "web", 3),
+    "deploy?project=shop": ("deploy", "shop"),
     "drain?node=n1": ("node", "n1", "DRAIN"),
     "activate?node=n1": ("node", "n1", "ACTIVE"),
     f"stop?{WEB}": ("stop", "shop", ["web"]),
