@@ -54,7 +54,6 @@ PROBLEMS_REFRESH_INTERVAL_S: Final = 3.0
 JOBS_REFRESH_INTERVAL_S: Final = 3.0
 ROUTES_REFRESH_INTERVAL_S: Final = 5.0
 STORAGE_REFRESH_INTERVAL_S: Final = 15.0  # each refresh queries every node
-GRAPHS_REFRESH_INTERVAL_S: Final = 30.0
 CONCURRENT_REQUESTS_MAX: Final = 16  # projects or nodes
 INITIAL_LOG_LINES: Final = 200  # of each task
 LOG_PAGE_LINES: Final = 1_000  # of all tasks together
@@ -94,7 +93,7 @@ async def load_page(page: Page, sources: PageDataSources, changed: Callable[[], 
             page.append_lines(TextLine(line) for line in view.lines())
     elif isinstance(page, GraphPage):
         await _reload_periodically(
-            lambda: _load_graphs(page, sources), page, changed, GRAPHS_REFRESH_INTERVAL_S
+            lambda: _load_graphs(page, sources), page, changed, page.time_range.refresh_interval_s
         )
     elif isinstance(page, ListPage):
         if location.bounds_unix_s is not None:

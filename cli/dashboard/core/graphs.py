@@ -25,6 +25,11 @@ class TimeRange(NamedTuple):
     duration_s: float = DEFAULT_RANGE_S
     until_unix_s: float = 0.0
 
+    @property
+    def refresh_interval_s(self) -> int:
+        """How often to reload; a long range changes slowly, and costs the cluster more."""
+        return round(min(max(self.duration_s / POINTS_MAX, 30), 300))
+
     def resolve(self, now_s: float) -> tuple[float, float]:
         """Return the start and the end."""
         end_s = self.until_unix_s or now_s

@@ -44,6 +44,7 @@ def test_the_pointer_finds_each_cause_and_selects_a_range_that_leads_to_its_even
     with open_example(diagnose(Dashboard())) as page:
         devtools = page.context.new_cdp_session(page)
         devtools.send("Emulation.setTimezoneOverride", {"timezoneId": ZONE})
+        page.set_viewport_size({"width": 1280, "height": 1000})
         visit(page, DAY)
         latency, memory = (page.get_by_role("slider", name=name) for name in ("p95", "memory"))
         page.mouse.move(*locate(memory, fake_history.KILL + 0.2))
@@ -55,7 +56,8 @@ def test_the_pointer_finds_each_cause_and_selects_a_range_that_leads_to_its_even
             NOW_S - fake_history.RELEASE * 3_600, ZoneInfo(ZONE)
         )
         expect(latency.locator(".tooltip")).to_contain_text(f"{released:%H:%M} release 7")
-        page.screenshot(path=SCREENSHOTS / "graphs-pointer.png")
+        box = {**page.locator(".graphs").bounding_box(), "height": 490}
+        page.screenshot(path=SCREENSHOTS / "graphs.png", clip=box)  # the manual's
         page.mouse.move(*locate(latency, 15))
         page.mouse.down()
         page.mouse.move(*locate(latency, 12), steps=4)

@@ -21,7 +21,7 @@ from dray.scheduler.store.core.events import CHANGE_FIELD, project_of_event
 from dray.scheduler.store.core.release_records import ReleaseRecord
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.views import Mark
-from dray.views.text import format_commit, join_truncated
+from dray.views.text import format_commit
 
 RELEASE: Final = "release"
 JOB: Final = "job"
@@ -105,9 +105,10 @@ def _find_releases(before: Snapshot | None, after: Snapshot) -> Iterator[Mark]:
 def _describe_release(project: str, release: ReleaseRecord) -> str:
     commit = release.source.commit if release.source else None
     by = f" by {release.by}" if release.by else ""
+    has_more = len(release.changes) > _CHANGES_SHOWN_MAX  # the stored list may be cut too
     details = (
         f"back to release {release.reverted_from}" if release.reverted_from else "",
-        join_truncated(release.changes, _CHANGES_SHOWN_MAX),
+        ", ".join(release.changes[:_CHANGES_SHOWN_MAX]) + " and more" * has_more,
         f"commit {format_commit(commit, with_subject=True)}" if commit else "",
     )
     return f"release {release.number} of {project}{by}: {'; '.join(filter(None, details))}"
