@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -49,11 +50,11 @@ def parse_past_time(text: str) -> float:
 
 
 def parse_past_time_ns(text: str) -> int:
-    """Parse a time into Unix nanoseconds; a Unix time keeps all nine digits of its fraction."""
-    unix_s = parse_past_time(text)
-    seconds, dot, fraction = text.partition(".")
-    is_exact = dot and seconds.isdecimal() and fraction.isdecimal()
-    unix_ns = int(seconds + f"{fraction:0<9.9}") if is_exact else round(unix_s * 1e6) * 1_000
+    """Parse a time into Unix nanoseconds, of which a float would lose the last digits."""
+    unix_ns = round(parse_past_time(text) * 1e6) * 1_000
+    if exact := re.fullmatch(r"([0-9]+|.*:[0-9]{2})\.([0-9]+)(Z|[+-].*)?", text):
+        seconds, fraction, zone = exact.groups("")
+        unix_ns = int(parse_past_time(seconds + zone)) * 10**9 + int(f"{fraction:0<9.9}")
     return max(1, min(unix_ns, 2**63 - 1))  # the API's range, in which 0 is the end
 
 

@@ -189,6 +189,7 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
         has_prefix=not args.no_log_prefix,
         has_time=args.timestamps,
         is_color=is_color,
+        is_time_exact=bool(query.search or query.page),
         container_names=names if reports_as_compose(args) else None,
     )
     has_defaults = not (args.tail or args.since is not None or query.follow or query.has_filter)

@@ -72,11 +72,13 @@ class LogLineFormatter:
         has_prefix: bool,
         has_time: bool,
         is_color: bool,
+        is_time_exact: bool = False,
         container_names: Mapping[str, str] | None = None,
     ) -> None:
         """Choose what comes before a line.
 
         Args:
+            is_time_exact: The time has nanoseconds, so that it names one line.
             container_names: The `container_name` of the services that have one, if the prefix and
                 the time are to be written as Compose does. The caller may add to it later.
         """
@@ -85,6 +87,7 @@ class LogLineFormatter:
         self._shows_prefix = has_prefix
         self._shows_timestamps = has_time
         self._is_color = is_color
+        self._is_time_exact = is_time_exact or is_compose
         self._prefix_width = 0 if is_compose else _PREFIX_WIDTH_MIN
         self._unterminated_line_source: _LogSource | None = (
             None  # the source of an unterminated line
@@ -127,7 +130,7 @@ class LogLineFormatter:
             if self._is_color:
                 color = _PREFIX_ANSI_COLORS[zlib.crc32(name.encode()) % len(_PREFIX_ANSI_COLORS)]
                 head = f"\x1b[{color}m{head}\x1b[0m"
-        if self._shows_timestamps and self._is_compose:
+        if self._shows_timestamps and self._is_time_exact:
             seconds, nanoseconds = divmod(line.unix_ns, 10**9)
             head += f"{format_timestamp(seconds).removesuffix('000Z')}{nanoseconds:09}Z "
         elif self._shows_timestamps:

@@ -205,7 +205,7 @@ def _filter_and_count_spans(session: Session) -> list[Span]:
             spans.append(Span(f"search: {page.log_search}", Tone.ACTIVE, "search"))
         if page.is_log_page:
             first_ns = next((text.unix_ns for text in page.lines if text.unix_ns), 0)
-            sides = zip(("[ older", "] newer"), page.log_edges_unix_ns, strict=True)
+            sides = zip(("{ older", "} newer"), page.log_edges_unix_ns, strict=True)
             start = f"from {format_timestamp(first_ns / 1e9)}" if first_ns else "not following"
             state = ", ".join((start, *(key for key, unix_ns in sides if unix_ns)))
         spans.append(Span(f"{pluralize(len(page.lines), 'line')}, {state}", Tone.DIM))

@@ -485,10 +485,10 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "around",
         ),
         Command(
-            "older", "[", "read older lines", log_pages.make_turn_page_handler("before"), _LOG_PAGES
+            "older", "{", "read older lines", log_pages.make_turn_page_handler("before"), _LOG_PAGES
         ),
         Command(
-            "newer", "]", "read newer lines", log_pages.make_turn_page_handler("after"), _LOG_PAGES
+            "newer", "}", "read newer lines", log_pages.make_turn_page_handler("after"), _LOG_PAGES
         ),
         Command(
             "save",

@@ -43,6 +43,9 @@ async def test_the_command_pages_in_both_directions_with_the_flags_that_it_print
         assert await walk("newer", "--at 1700000000 --after 2") == pages
         around = await walk("newer", "--at 1700000000.123456792 --before 1 --after 1")
         assert around == [["1@2", "2@2", "1@3"], ["2@4"], ["1@5", "2@5"]]
+        _, out, _ = await run_command(made, "logs", "shop/web", "-t", "--before", "1")
+        time = out.split()[2]
+        assert await walk("newer", f"--at {time} --after 9") == [["1@5", "2@5"]]
 
 
 async def test_a_search_reaches_nodes_as_a_pattern_and_its_matches_are_marked() -> None:
