@@ -20,6 +20,7 @@ from dray.machine.os_release import describe_remedy
 from dray.node.features.builds.cgroups import GROUP_NAME
 from dray.node.runtime.interface import EngineInfo
 from dray.node.settings import NodeSettings
+from dray.utils.concurrency import gather_or_cancel
 from dray.utils.priority import wrap_as_helper, wrap_with_parent_death_signal
 from dray.utils.processes import Worker, run_process
 from dray.utils.programs import STDOUT
@@ -116,7 +117,7 @@ async def find_docker_command(
     """Find out which builder the node has.
 
     Raises:
-        Unavailable: It has no `docker` command.
+        Unavailable: It has no `docker` command that responds.
     """
     if await asyncio.to_thread(shutil.which, "docker") is None:
         raise Unavailable(
@@ -125,12 +126,13 @@ async def find_docker_command(
         )
     base_config = await asyncio.to_thread(_prepare_config, config)
     environment = _make_environment(settings, config)
-    buildx, version = await asyncio.gather(
-        *(
+    try:
+        buildx, version = await gather_or_cancel(
             run_process(("docker", *words), timeout_s=_PROBE_TIMEOUT_S, env=environment)
             for words in (("buildx", "version"), ("--version",))
         )
-    )
+    except TimeoutError:
+        raise Unavailable(f"the docker command of {settings.name} does not respond") from None
     major = re.search(r"\d+", version.text)
     is_built_in = major is not None and int(major[0]) < _FIRST_VERSION_WITHOUT_BUILDKIT
     remedy = await asyncio.to_thread(describe_remedy, "docker buildx") if buildx.status else ""

@@ -10,7 +10,7 @@ from typing import Final
 
 from dray.cluster.builds import BuildOrder, BuildReport
 from dray.daemon.failures import log_failure
-from dray.errors import DeadlineExceeded, DrayError, Unavailable
+from dray.errors import DeadlineExceeded, DrayError, InvalidRequest, Unavailable
 from dray.node.daemon.node import Feature, Node
 from dray.node.session.relays import Relay
 from dray.units import format_duration
@@ -56,6 +56,8 @@ class BuildQueue:
             await self._build(relay, order, files, config)
         except OSError as error:
             raise Unavailable(f"{self._settings.name} cannot build: {error}") from error
+        except ValueError as error:  # such as a NUL in an argument
+            raise InvalidRequest(f"cannot pass the build to Docker: {error}") from error
         finally:
             await asyncio.to_thread(_remove_directories, directories)
             self._names.remove(name)

@@ -113,6 +113,7 @@ async def test_a_build_sets_only_a_name_by_content_and_shows_no_secret(
         {"secrets": [{"source": "undefined"}]},
         {"secrets": [{"source": "plain", "target": "a,src=/etc/hostname"}]},
         {"ssh": ["default"]},
+        {"target": "a\0"},
     ],
     ids=json.dumps,
 )
