@@ -44,17 +44,6 @@ class WebhookCluster(Cluster):
         return (*super().scheduler_flags(host), "--sync-webhook-listen", WEBHOOK_ADDRESS)
 
 
-def install_buildx(host: Host) -> None:
-    """Give both programs the BuildKit of a current Docker."""
-    host.exec(["rm", "-f", "/usr/local/bin/docker"])
-    for name, recipe, place in (
-        ("docker", "docker-cli-28", "/usr/local/bin"),
-        ("docker-buildx", "docker-buildx", "/usr/lib/docker/cli-plugins"),
-    ):
-        host.exec(["mkdir", "-p", place])
-        host.exec(["cp", upstream.build(recipe) / name, place])
-
-
 def create_remote(directory: Path, port: int) -> GitRemote:
     """Return a repository whose site has a published port."""
     remote = GitRemote(directory)
@@ -109,11 +98,10 @@ def main() -> int:
     pushes = parser.parse_args().pushes
     environment = about("git_build")
     with (
-        Lab.up(1, releases=("trixie",)) as lab,
+        Lab.up(1) as lab,
         tempfile.TemporaryDirectory() as directory,
         EtcdCluster(1, Path(directory), hosts=lab.hosts) as etcd,
     ):
-        install_buildx(lab.hosts[0])
         cluster = WebhookCluster(lab, etcd)
         cluster.init(lab.hosts[0])
         with running(cluster, lab.hosts, lab.hosts):

@@ -34,7 +34,8 @@ def matches_patterns(path: str, patterns: Sequence[str]) -> bool:
 def _compile_pattern(text: str) -> tuple[re.Pattern[str], bool]:
     """Return an expression that also matches all below what it names, and whether it has a `!`."""
     pattern = text.strip()
-    rest, parts = posixpath.normpath(pattern.removeprefix("!").strip()).strip("/"), []
+    rest = posixpath.normpath(pattern.removeprefix("!").strip()).strip("/")
+    parts: list[str] = []
     while rest:
         if rest.startswith("**"):
             # For Docker, "**.md" is any path with that end, but "docs/**.md" is "docs/**/.md".

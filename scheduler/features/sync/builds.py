@@ -108,14 +108,30 @@ class CommitImages:
         )
 
     async def list_lost(self, references: Collection[str]) -> list[str]:
-        """Return those of some built images that no ready node reports."""
+        """Return those of some built images that have to be built again.
+
+        A new build may replace containers, so a deployed image is lost only if every node that may
+        be up has responded.
+        """
         if not references:
             return []
         await self._read_nodes()
         findings = start_findings(self._nodes, [self._sync.build.node] if self._sync.build else [])
 
+        deployed = rules.list_deployed_references(
+            self._environment.mirror.snapshot, self._sync.project
+        )
+        up_count = sum(node.condition is not NodeCondition.DOWN for node in self._nodes)
+
+        def is_lost(reference: str) -> bool:
+            names = [self._name_on_nodes(reference)]
+            if findings.find_holders(names)[0]:
+                return False
+            responses = findings.find_images(names, findings.platforms)
+            return reference not in deployed or 0 < len(responses) == up_count
+
         def rule() -> list[str]:
-            return [r for r in references if not findings.find_holders([self._name_on_nodes(r)])[0]]
+            return list(filter(is_lost, references))
 
         return await self._node_images.decide(rule, findings, is_large=False)
 
@@ -203,9 +219,8 @@ class CommitImages:
                 fits = not platforms or platforms & list_node_platforms([image.platform])
                 if fits and (image.image, image.inputs) == key:
                     images[image.image] = image
-        # A silent node must not get a service's containers replaced, so only a task doubts these.
         trusted = rules.list_deployed_references(state.snapshot, self._sync.project)
-        trusted -= rules.list_missed_images(state, self._sync)
+        trusted -= rules.list_awaited_images(state, self._sync)
         doubted = {image.reference for image in images.values()} - trusted
         for reference in doubted:
             self._protect(reference)
@@ -231,7 +246,10 @@ class CommitImages:
         try:
             for group in groups.values():
                 await self._build_group(group, builds, git_directory)
-            await gather_or_cancel(map(self._copy_image, wanted))
+            copied = await gather_or_cancel(map(self._copy_image, wanted))
+            references = [image.reference for image in self._built.values()]
+            if not all(copied) and await self.list_lost(references):
+                raise Unavailable(f"{self._status.node} was lost with the built images")
         except Unavailable as error:
             if self._status.node:  # otherwise nothing has begun, and the last log stays
                 await self._finish(BuildState.CANCELLED, str(error))
@@ -297,15 +315,17 @@ class CommitImages:
     def _rank_nodes(self, builds: Sequence[CommitBuild]) -> list[Node]:
         runners = [spec for build in builds for spec in self._runners[build.step.service]]
         # The pipeline checks a tenant's tolerations only after the build.
-        tolerations = {t for spec in runners for t in spec.dray.tolerations if not self._tenant}
+        tolerations = tuple(
+            t for spec in runners for t in spec.dray.tolerations if not self._tenant
+        )
         snapshot, platforms = (
             self._environment.mirror.snapshot,
             self._platforms[builds[0].step.service],
         )
         return rules.rank_builders(snapshot, self._sync, self._nodes, platforms, tolerations)
 
-    async def _copy_image(self, build: CommitBuild) -> None:
-        """Give a new image to the nodes of its tasks, and to a second node in any case."""
+    async def _copy_image(self, build: CommitBuild) -> bool:
+        """Copy an image to its tasks' nodes, or else to a second one; return whether all got it."""
         image, runners = self._built[build.step.image], self._runners[build.step.service]
         names, fitting = {spec.name for spec in runners}, list_node_platforms([image.platform])
         used = {task.node_name for task in self._tasks if task.slot.service in names}
@@ -330,15 +350,16 @@ class CommitImages:
             self._environment, ProjectContentStore(self._environment).read_credentials
         )
 
-        async def copy(node: NodeRecord) -> None:
+        async def copy(node: NodeRecord) -> bool:
             try:
                 await puller.fetch(node.node_id, record)
             except DrayError as error:  # a node that needs it tries again
                 self._note(f"cannot copy {image.reference} to {node.name}: {error.message}")
+                return False
+            return True
 
-        await gather_or_cancel(
-            map(copy, [node for node in others if node.name in used] or others[:1])
-        )
+        targets = [node for node in others if node.name in used] or others[:1]
+        return all(await gather_or_cancel(map(copy, targets)))
 
     async def _finish(self, state: BuildState, note: str) -> None:
         self._note(note)

@@ -22,7 +22,7 @@ from dray.scheduler.features.sync.builds import BuildFailed, CommitImages
 from dray.scheduler.features.sync.core.builds import (
     cancel_build,
     describe_failed_build,
-    list_missed_images,
+    list_awaited_images,
 )
 from dray.scheduler.features.sync.core.drift import record_rollback
 from dray.scheduler.features.sync.core.release import (
@@ -242,11 +242,11 @@ class SyncWorker:
         return CommitImages(context.api, sync, commit, context.fence, context.limits)
 
     async def _has_lost_images(self, sync: SyncRecord, head: str) -> bool:
-        """Return whether a task of the deployed commit waits for an image that no node has."""
+        """Return whether a service of the deployed commit waits for an image that no node has."""
         if not sync.images or head in sync.rolled_back_commits:
             return False
-        missed = list_missed_images(self._context.api.app.states.current(), sync)
-        return bool(missed and await self._open_images(sync, head).list_lost(missed))
+        awaited = list_awaited_images(self._context.api.app.states.current(), sync)
+        return bool(awaited and await self._open_images(sync, head).list_lost(awaited))
 
     async def _run_until_superseded[T](
         self, sync: SyncRecord, commit: str, work: Coroutine[Any, Any, T]

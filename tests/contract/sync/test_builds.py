@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from dray.errors import FailedPrecondition, ResourceExhausted, Unavailable, Unimplemented
-from dray.images import MISSING_BUILD_TEXT, is_sent, project_image_name
-from dray.model import AttemptReport, AttemptState, Availability, Platform, ServiceKey
+from dray.images import is_sent, project_image_name
+from dray.model import Availability, Platform, ServiceKey
 from dray.scheduler.features.images.cleanup import ImageCleanup
 from dray.scheduler.features.images.feature import ImageHandlers
 from dray.scheduler.features.sync.core.status import list_sync_symptoms
@@ -22,7 +22,7 @@ from dray.scheduler.store.interface import Put
 from dray.views import BuildState, ImageInfo, Role, SyncState, User
 from tests.contract.client.rig import DEADLINE_S, FakeRelay
 from tests.contract.sync.rig import sync_rig
-from tests.support.builders import a_node, a_task, node_id
+from tests.support.builders import a_node, node_id
 from tests.support.fakes.build_node import FakeBuildRelay
 
 pytestmark = pytest.mark.usefixtures("loader_in_thread")
@@ -34,7 +34,7 @@ class Nodes:
 
     def __init__(self):
         self.builds, self.images, self.registry, self.errors = [], set(), set(), {}
-        self.gate, self.started = None, asyncio.Queue()
+        self.gate, self.started, self.is_silent = None, asyncio.Queue(), False
 
     @contextlib.asynccontextmanager
     async def open(self, node, request):
@@ -44,7 +44,11 @@ class Nodes:
                 (node, FakeBuildRelay(request.build, self.errors.get(node), self.gate))
             )
             self.started.put_nowait(node)
-            yield self.builds[-1][1]
+            relay = self.builds[-1][1]
+            yield relay
+            self.images.update([r.image.reference async for r in relay.output() if r.image])
+        elif self.is_silent:
+            raise Unavailable("the node has no stream")
         elif query := request.inspect_images or getattr(request.project_images, "query", None):
             known = self.registry if query.in_registry else self.images
             found = ImageInfo(image_id=DIGEST, digests=(DIGEST,))
@@ -176,21 +180,17 @@ async def test_a_lost_old_or_full_node_is_passed_over_and_the_next_one_stays_war
         assert (sync.state, sync.build.state) == (SyncState.ERROR, BuildState.CANCELLED)
 
 
-async def test_an_image_that_a_task_finds_on_no_node_is_built_again(remote):
-    """That needs no commit."""
+async def test_a_deployed_image_is_built_again_only_if_all_nodes_lack_it(remote):
+    """That needs no commit. A silent node may have it."""
     async with build_rig(remote) as (rig, nodes):
-        await rig.add(WEB)
+        await rig.add(WEB | {"compose.yaml": "services: {web: {build: web}}"})
         nodes.take_built()
-        task = a_task(1)
-        await rig.made.assign({1: [task]})
-        rig.made.report(
-            AttemptReport(task.task_id, 1, AttemptState.FAILED, reason=MISSING_BUILD_TEXT)
-        )
-        rig.made.lead()
-        nodes.images.add(rig.images["web"])
+        await rig.run()
+        nodes.images.clear()
+        nodes.is_silent = True
         await rig.run()
         assert nodes.take_built() == []
-        nodes.images.clear()
+        nodes.is_silent = False
         await rig.run()
         assert nodes.take_built() == ["web"]
 

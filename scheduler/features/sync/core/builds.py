@@ -9,8 +9,8 @@ from typing import Final
 from dray.access.allowances import is_allowed
 from dray.cluster.commit_builds import CommitBuild, TreeEntry
 from dray.cluster.platforms import get_node_platform
-from dray.images import MISSING_BUILD_TEXT, full_name, is_sent, repository_of
-from dray.model import Availability, NodeCondition, ServiceKey, ServiceSpec
+from dray.images import full_name, is_sent, repository_of
+from dray.model import Availability, NodeCondition, ServiceSpec, Toleration
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.build_records import SyncImage
@@ -53,16 +53,14 @@ def list_deployed_references(snapshot: Snapshot, project: str) -> set[str]:
     return {r.spec.pinned_image.reference for r in services_of(snapshot, project).values()}
 
 
-def list_missed_images(state: ClusterState, sync: SyncRecord) -> set[str]:
-    """Return the references of the sync's images that a task has found on no node."""
+def list_awaited_images(state: ClusterState, sync: SyncRecord) -> set[str]:
+    """Return the references of the sync's images whose services have not converged."""
     built = {image.reference for image in sync.images}
     return {
         reference
-        for name, record in (services_of(state.snapshot, sync.project) if built else {}).items()
+        for record in services_of(state.snapshot, sync.project).values()
         if (reference := record.spec.pinned_image.reference) in built
-        if any(
-            MISSING_BUILD_TEXT in t.reason for t in state.tasks_of(ServiceKey(sync.project, name))
-        )
+        if not state.service_view(record).is_converged
     }
 
 
@@ -71,7 +69,7 @@ def rank_builders(
     sync: SyncRecord,
     nodes: Sequence[Node],
     platforms: Collection[str],
-    tolerations: Collection[str],
+    tolerations: tuple[Toleration, ...],
 ) -> list[Node]:
     """Return the nodes that may build for one of some platforms, the best first.
 
