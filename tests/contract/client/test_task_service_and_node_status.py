@@ -573,6 +573,11 @@ async def test_events_are_listed_newest_first_and_filtered_by_subject_kind_level
         assert await numbers(kinds=[EventKind.NODE]) == [1]
         assert await numbers(level_min=EventLevel.WARNING) == [1]
         assert await numbers(since_unix_s=11.5) == [3]
+        assert await numbers(since_unix_s=10.5, until_unix_s=11.5) == [2]
+        await made.write(events(*told[1:]))
+        for since_s, count in ((5.0, 1), (11.0, 0)):
+            reply = await client.list_events(since_unix_s=since_s, until_unix_s=11.5)
+            assert len(reply.header.warnings) == count  # that earlier events are gone
 
 
 async def test_a_client_that_expects_another_cluster_id_is_refused() -> None:

@@ -38,7 +38,7 @@ from dray.views import (
     SlotStateCount,
 )
 from dray.views.text import format_ports
-from tests.support.builders import a_port, a_record, a_slot, node_id, task_id
+from tests.support.builders import a_port, a_record, a_service, a_slot, node_id, task_id
 from tests.unit.cli.views.builders import NOW_S, a_node_view, a_task_view
 
 
@@ -197,3 +197,13 @@ def test_orphans_are_named_with_their_nodes() -> None:
     view = OrphansView([("n1", [Orphan(task_id(7), a_slot(2))]), ("n2", [])])
     assert view.table().rows == (("shop/web.2", "n1", ""),)
     assert _plain(view)[0]["task_id"] == task_id(7)
+
+
+def test_the_history_names_stops_starts_and_restarts() -> None:
+    """Such revisions otherwise look like the one before."""
+    records = [
+        replace(a_record(a_service(replicas=count), revision=number), is_restart=number == 4)
+        for number, count in ((4, 2), (3, 2), (2, 0), (1, 2))
+    ]
+    notes = [row[-1].partition(",")[0] for row in HistoryView(records, 0.0).table().rows]
+    assert notes[:3] == ["restarted", "started", "stopped"]
