@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Mapping
-from contextlib import aclosing
 from dataclasses import replace
 from typing import Final
 
@@ -16,7 +14,6 @@ from dray.cli.dashboard.core.list_pages import (
     image_entries,
     page_entries,
     summarize_service_state,
-    task_matches_page,
 )
 from dray.cli.dashboard.core.page_locations import PageKind
 from dray.cli.dashboard.core.styled_text import Tone
@@ -26,12 +23,11 @@ from dray.cli.views.backups import list_protection_warnings
 from dray.cli.views.ingress import IngressView
 from dray.cli.views.jobs import JobsView
 from dray.cli.views.lists import EventsView
-from dray.cli.views.log_lines import LogLineDecoder
 from dray.cli.views.problems import describe_failures, format_scope
 from dray.cli.views.risks import RisksView
 from dray.cli.views.storage import VolumesView
 from dray.cli.views.volume_replicas import UNKNOWN_AGES_WARNING
-from dray.cli.web import backup_panels, diagnosis_panels, overview, sync_panels
+from dray.cli.web import backup_panels, diagnosis_panels, log_panels, overview, sync_panels
 from dray.cli.web.graph_panel import load_graphs
 from dray.cli.web.panel_values import ACTION_PROJECTS, Loader, Values, get_objects
 from dray.cli.web.parameters import Selection
@@ -49,11 +45,10 @@ from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
 from dray.compose.export import export_project, mark_hidden_values
 from dray.errors import NotFound
 from dray.model import JOB_KINDS, EventKind, EventLevel, ProjectSpec
-from dray.views import LogLine, LogQuery, Node, Service, StoredVolume
+from dray.views import Node, Service, StoredVolume
 
 REPLICAS_MAX: Final = 50  # a service's graphs and revisions are below them
-LOG_LINES_MAX: Final = 500
-LOG_LINE_LENGTH_MAX: Final = 4_000  # characters
+SPEC_LINE_LENGTH_MAX: Final = 4_000  # characters
 NOTICES_MAX: Final = 10
 SPEC_LINES_MAX: Final = 5_000
 _TONE_BY_EVENT_LEVEL: Final = {EventLevel.WARNING: Tone.WARNING, EventLevel.ERROR: Tone.BAD}
@@ -122,49 +117,8 @@ async def _load_diff(sources: PageDataSources, selection: Selection) -> Values:
     return {"diff": await load_table(selection.locate(PageKind.DIFF), sources)}
 
 
-async def _load_log_filter(sources: PageDataSources, selection: Selection) -> Values:
-    objects = get_objects(sources)
-    records = (service.record for service in objects.services.values())
-    services = {record.spec.name for record in records if record.project == selection.project}
-    return {
-        "projects": sorted({*objects.projects, selection.project} - {""}),
-        "services": sorted({*services, selection.service} - {""}),
-    }
-
-
-async def _load_logs(sources: PageDataSources, selection: Selection) -> Values:
-    location = selection.locate(PageKind.LOGS)
-    tasks = get_objects(sources).tasks.values()
-    count = 1 if selection.slot else sum(task_matches_page(task, location) for task in tasks)
-    # The tail applies to each container. Matches may all be in one, so a search does not split it.
-    tail = LOG_LINES_MAX if selection.search else max(1, LOG_LINES_MAX // max(1, count))
-    slots = (selection.slot,) if selection.slot else ()
-    query = LogQuery(
-        selection.project,
-        location.services,
-        slots,
-        tail=tail,
-        previous=bool(selection.previous),
-        revision=selection.revision or None,
-        grep=selection.search,
-    )
-    lines: deque[LogLine] = deque(maxlen=LOG_LINES_MAX)
-    notices: deque[str] = deque(maxlen=NOTICES_MAX)
-    async with aclosing(sources.client.stream_logs(query)) as replies:
-        async for reply in replies:
-            lines.extend(reply.lines)
-            notices.extend(notice.message for notice in reply.notices)
-    decoder = LogLineDecoder()
-    return {
-        "lines": [(line, _truncate(decoder.decode(line))) for line in lines],
-        "notices": notices,
-        "tail": tail,
-        "lines_max": LOG_LINES_MAX,
-    }
-
-
 def _truncate(text: str) -> str:
-    return text if len(text) <= LOG_LINE_LENGTH_MAX else f"{text[:LOG_LINE_LENGTH_MAX]}…"
+    return text if len(text) <= SPEC_LINE_LENGTH_MAX else f"{text[:SPEC_LINE_LENGTH_MAX]}…"
 
 
 async def _load_silences(sources: PageDataSources, _: Selection) -> Values:
@@ -360,8 +314,8 @@ LOADER_BY_PANEL: Final[Mapping[str, Loader]] = {
     "graphs": load_graphs,
     "history": _load_history,
     "diff": _load_diff,
-    "log-filter": _load_log_filter,
-    "logs": _load_logs,
+    "log-filter": log_panels.load_filter,
+    "logs": log_panels.load_lines,
     "nodes": _make_list_loader(PageKind.NODES),
     "node": _load_node,
     "tasks": _make_list_loader(PageKind.TASKS),

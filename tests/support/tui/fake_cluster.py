@@ -108,6 +108,7 @@ from dray.views import (
 )
 from tests.support.builders import CLUSTER_ID, GIB, a_node, a_port, a_record, a_service, task_id
 from tests.support.tui.fake_history import build_history
+from tests.support.tui.paged_logs import answer_query
 
 __all__ = ["HEADER", "NOW_S", "FakeClient", "a_screen_node", "a_screen_task", "shop"]
 
@@ -539,9 +540,7 @@ class FakeClient:
         lines = self.lines(query)
         if query.previous:
             lines = [replace(lines[0], line=b"panic: out of connections")]
-        yield StreamLogsResponse(
-            HEADER, tuple(it for it in lines if query.grep.encode() in it.line)
-        )
+        yield answer_query(query, lines)
         if query.follow:
             await asyncio.Event().wait()
 
@@ -554,9 +553,9 @@ class FakeClient:
         )
         tasks = [each.task for each in self.objects if each.task]
         return [
-            LogLine(task.task_id, task.slot, 1, int((NOW_S + at) * 1e9), line=text)
+            LogLine(task.task_id, task.slot, 1, int((NOW_S + at) * 1e9) + number, line=text)
             for at, text in enumerate(texts * 8)
-            for task in tasks
+            for number, task in enumerate(tasks)
             if task.task_id
             and task.slot.service in query.services
             and task.slot.slot in (query.slots or (task.slot.slot,))

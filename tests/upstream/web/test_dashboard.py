@@ -77,14 +77,14 @@ def check_problem_leads_to_log_line(page):
     page.locator("#summary").get_by_role("link", name="Logs").click()
     expect(page.locator(".log")).to_contain_text(CRASH_LINE)
     page.keyboard.press("/")
-    page.keyboard.type("orders_[a-z]+\n")
+    page.keyboard.type("ORDERS_\n")
     expect(page.locator(".log")).not_to_contain_text("connecting")
     expect(page.locator(".log")).to_contain_text(CRASH_LINE)
     page.get_by_label("Previous containers").check()
     page.get_by_label("Search").fill("")
     page.get_by_role("button", name="Show").click()
     expect(page.locator(".log")).to_contain_text("connecting")
-    page.goto("/logs?project=billing&search=(")
+    page.goto("/logs?project=billing&pattern=1&search=(")
     expect(page.locator("#logs .error")).to_be_visible()
 
 

@@ -16,9 +16,11 @@ from dray.cli.tui.app import ClusterApp
 from dray.cli.tui.core.input_handling import Session
 from dray.clock import ManualClock
 from dray.errors import PermissionDenied
+from dray.response_warnings import report_warnings
 from dray.views import Diagnosis, ListProblemsResponse, Problem, Verdict
 from tests.support.deadlines import HANG_TIMEOUT_S
 from tests.support.tui.fake_cluster import HEADER, NOW_S, FakeClient, shop
+from tests.support.tui.paged_logs import number_lines
 
 
 class Shown:
@@ -178,3 +180,40 @@ async def test_the_problem_of_a_job_opens_its_logs(monkeypatch: pytest.MonkeyPat
     async with shown() as screen:
         await screen.press("b", "run 1")
         await screen.press("enter", "logs of shop/web")
+
+
+async def test_a_search_of_the_logs_leads_around_a_line_and_to_older_pages() -> None:
+    """Esc returns to the matches."""
+    async with shown(PageKind.SERVICES) as screen:
+        screen.client.lines = lambda _: number_lines(3_000, NOW_S - 3_000)
+        await screen.press("l", "request 2999 ok")
+        await screen.press("ctrl+r T I M E enter", "1 line", "request 1500 `Timeout`")
+        spans = [span for line in screen.app.canvas.lines for span in line.spans]
+        assert [span.text for span in spans if span.tone.name == "SEARCH_MATCH"] == ["Time"]
+        await screen.press("a", "request 1499 ok", "request 1501 ok", "{ older, } newer")
+        assert "1500" in next(row for row in screen.text.splitlines() if row.startswith(">"))
+        await screen.press("{", "request 999 ok")
+        await screen.press("}", "request 1000 ok")
+        await screen.press("escape", "search: TIME")
+
+
+async def test_the_warnings_of_a_preview_a_change_and_a_page_are_shown() -> None:
+    """Neither the change nor the page reads them."""
+
+    def add_warning(name: str) -> None:
+        call = getattr(screen.client, name)
+
+        async def warn_and_call(*args, **kwargs):
+            reply = await call(*args, **kwargs)
+            report_warnings([f"{name} after {len(screen.client.calls)} writes"])
+            return reply
+
+        setattr(screen.client, name, warn_and_call)
+
+    async with shown(PageKind.SERVICES) as screen:
+        add_warning("control_services")
+        add_warning("list_revisions")
+        await screen.press("R", "warning: control_services after 0 writes")
+        await screen.press("y", "warning: control_services after 1 writes")
+        await screen.press("h", "warning: list_revisions")
+        assert "control_services" not in screen.text

@@ -68,10 +68,12 @@ async def test_the_pages_together_render_every_panel_with_cluster_data():
 async def test_the_logs_page_applies_the_search_and_previous_parameters():
     """The nodes search; the dashboard does not."""
     dashboard = Dashboard()
-    found = (await dashboard.load(f"/logs?{WEB}&search=basket"))["logs"]
-    assert "/basket" in found
+    found = (await dashboard.load(f"/logs?{WEB}&search=BASKET"))["logs"]
+    assert "/<mark>basket</mark>" in found
     assert "/products" not in found
     assert "panic" in (await dashboard.load(f"/logs?{WEB}&previous=1"))["logs"]
+    assert "<mark>5120" in (await dashboard.load(f"/logs?{WEB}&search=5.20&pattern=1"))["logs"]
+    assert (await dashboard.request("GET", f"/api/panels/logs?{WEB}&at=noon")).status == 400
 
 
 async def test_without_the_token_the_api_returns_401_and_pages_have_no_cluster_data():
