@@ -170,19 +170,21 @@ async def _deploy_proxies(
     from dray.cli.workflows.ingress.certificate_renewal import warn_of_kept_certificates
     from dray.cli.workflows.ingress.proxy_options import check_caddy_version, choose_default_image
     from dray.cli.workflows.wait.converged import report_changes_and_wait
-    from dray.client import Write
     from dray.cluster.ingress import FALLBACK_IMAGE, IMAGE, PROXY
+    from dray.utils.partial_update import set_fields
+    from dray.views import IngressSettings
 
     async with open_client(context) as client:
         is_enabled = (await client.get_ingress()).is_enabled
         if is_enabled:
-            preview = await client.update_ingress(changes, Write(dry_run=True))
-            await check_caddy_version(client, preview.settings)
+            await check_caddy_version(client, set_fields(IngressSettings(), changes))
         elif not args.image:
             changes["image"] = await choose_default_image(client, context.warn)
         if changes.get("needs_node_label"):
             await _label_proxy_nodes(client, frozenset(args.nodes))
         reply = await client.update_ingress(changes)
+        if is_enabled and changes:  # most of them leave the proxies' service unchanged
+            context.warn("the settings are stored")
         if not args.image and (image := reply.settings.image) not in (IMAGE, FALLBACK_IMAGE):
             context.warn(f"the proxies keep {image}; `--image {IMAGE}` runs the tested version")
         await clear_on_demand_label(client)

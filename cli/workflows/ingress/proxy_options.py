@@ -152,7 +152,7 @@ def _parse_header_name(text: str) -> str:
 
 
 async def check_caddy_version(client: Client, settings: IngressSettings) -> None:
-    """Check the running proxies with this image, which would reject all routes if too old.
+    """Check the running proxies with this image, or all without one: old ones reject all routes.
 
     Raises:
         FailedPrecondition: One is too old for the options.
@@ -167,14 +167,14 @@ async def check_caddy_version(client: Client, settings: IngressSettings) -> None
     tasks_by_digest = {  # a tag such as caddy:2 may differ between nodes
         task.observed.image_digest: task
         for task in (await client.list_tasks(PROXY.project)).tasks
-        if task.state is SlotState.RUNNING and task.image == image and task.observed
+        if task.state is SlotState.RUNNING and image in ("", task.image) and task.observed
     }
     for task in tasks_by_digest.values():
         version = await _read_caddy_version(client, task.task_id)
         if version is not None and version < required:
             has, needs = (".".join(map(str, numbers)) for numbers in (version, required))
             raise FailedPrecondition(
-                f"{flag} needs Caddy {needs} or later, but {image} on {task.node_name} is {has}",
+                f"{flag} needs Caddy {needs} or later, but {task.image} on {task.node_name} is {has}",
                 hint=f"repeat the command with `--image {IMAGE}`, or with `{flag} none`",
             )
 
