@@ -55,8 +55,8 @@ class SchedulerSettings(DaemonSettings):
         DIRECTORY,
         Path("/var/lib/dray/scheduler"),
         flag="--data",
-        description="Directory for what must survive a restart: this scheduler's id and the "
-        "highest epoch that it has seen.",
+        description="Directory for what must survive a restart: this scheduler's id, the "
+        "highest epoch that it has seen, and the history of metrics.",
     )
     lease_ttl_s: float = declare(
         DURATION_S,

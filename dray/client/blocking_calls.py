@@ -51,7 +51,6 @@ class BlockingCalls(BlockingCore):
     get_takeover = wrap_call(Client.get_takeover)
     get_task = wrap_call(Client.get_task)
     get_upgrade = wrap_call(Client.get_upgrade)
-    get_usage_history = wrap_call(Client.get_usage_history)
     get_web = wrap_call(Client.get_web)
     get_web_session = wrap_call(Client.get_web_session)
     inspect_data = wrap_call(Client.inspect_data)

@@ -891,15 +891,6 @@ class Client(
             request.level_min = state_pb2.EventLevel.ValueType(level_min.value)
         return await self._call(request, views.ListEventsResponse)
 
-    async def get_usage_history(
-        self, node: str, query: views.UsageQuery | None = None
-    ) -> views.GetUsageHistoryResponse:
-        """Return the last hour's resource usage of a node and of the requested slots."""
-        request = cluster_pb2.GetUsageHistoryRequest(
-            node=node, query=to_proto(query or views.UsageQuery(), node_pb2.UsageQuery)
-        )
-        return await self._call(request, views.GetUsageHistoryResponse)
-
     async def get_metrics(
         self,
         project: str = "",

@@ -21,7 +21,6 @@ from dray.views.logs import LogQuery
 from dray.views.storage import DataQuery, StorageQuery, StorageRemoval
 from dray.views.streams import CopyOptions, DnsQuery, PortTarget
 from dray.views.takeovers import ComposeCommand
-from dray.views.usage import UsageQuery
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +132,6 @@ class OpenRelay:
             of the node's side is empty: the connection is open.
         storage: Say which images and volumes the engine stores.
         remove_storage: Remove some of that.
-        usage: Say what the machine and its slots have used in the last hour.
         inspect_images: Look images up.
         save_image: Send a local image as an archive without tags; NOT_FOUND: the engine lacks it.
             Empty pieces show progress while held layers are skipped.
@@ -175,7 +173,6 @@ class OpenRelay:
     connect: PortTarget | None = None
     storage: StorageQuery | None = None
     remove_storage: StorageRemoval | None = None
-    usage: UsageQuery | None = None
     inspect_images: ImageQuery | None = None
     save_image: ImageLookup | None = None
     project_images: ProjectImageRequest | None = None

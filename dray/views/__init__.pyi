@@ -342,11 +342,6 @@ from .upgrades import Upgrade as Upgrade
 from .upgrades import UpgradeBundle as UpgradeBundle
 from .upgrades import UpgradePhase as UpgradePhase
 from .upgrades import UploadBundleResponse as UploadBundleResponse
-from .usage import GetUsageHistoryResponse as GetUsageHistoryResponse
-from .usage import SlotUsage as SlotUsage
-from .usage import UsageHistory as UsageHistory
-from .usage import UsageQuery as UsageQuery
-from .usage import UsageSeries as UsageSeries
 from .waits import ServiceProgress as ServiceProgress
 from .waits import WaitGoal as WaitGoal
 from .waits import WaitOutcome as WaitOutcome

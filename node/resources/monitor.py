@@ -28,7 +28,6 @@ from dray.node.resources.core.capacity import (
 )
 from dray.node.resources.core.memory_pressure import PressureTracker
 from dray.node.resources.core.port_schedule import PortPollSchedule
-from dray.node.resources.core.usage_history import UsageRecorder, UsageSample
 from dray.node.resources.gpus import GpuReading, GpuSource
 from dray.node.resources.memory_kills import MemoryKills
 from dray.node.resources.proc_files import (
@@ -106,7 +105,6 @@ class HostMonitor:
         self._log = log
         self._get_task_slots = slots
         self._find_returnable = find_returnable
-        self.usage_recorder = UsageRecorder()
         self._host_reading: HostReading | None = None
         self._usage = NodeUsage()
         self._host_usage = NodeUsage()  # without what follows from the tasks' usage
@@ -196,7 +194,6 @@ class HostMonitor:
         await self._measure_ports(at_s)
         self._replied_container_ids &= self._cgroup_by_container.keys()
         usages, readings = [], {}
-        slots, used = self._get_task_slots(), dict[SlotKey, UsageSample]()
         for task_id in sorted(measured):
             reading, container_id = measured[task_id], known[task_id][0]
             if reading is None:
@@ -217,14 +214,9 @@ class HostMonitor:
                 has_replied=container_id in self._replied_container_ids,
             )
             usages.append(usage)
-            if (slot := slots.get(task_id)) is not None:
-                now, other = _make_sample(usages[-1], last, reading), used.get(slot)
-                used[slot] = now if other is None else now.plus(other)  # an update may run two
         self._last_reading_by_task = readings
         self._task_usages = tuple(usages)
         await self._measure_pressure(containers)
-        host_sample = UsageSample(self._usage.cpu_millis, self._usage.memory_bytes)
-        self.usage_recorder.record_sample(at_s, host_sample, used)
 
     async def _measure_pressure(self, containers: Mapping[TaskId, str]) -> None:
         kills = await self._memory_kills.list_recent(containers)
@@ -378,18 +370,6 @@ def _has_replied(before: TaskReading, now: TaskReading) -> bool:
     headers_bytes = _PACKET_HEADER_BYTES * (now.network_tx_packets - before.network_tx_packets)
     has_sent_data = now.network_tx_bytes - before.network_tx_bytes > headers_bytes
     return now.connections > before.connections and has_sent_data
-
-
-def _make_sample(usage: TaskUsage, before: TaskReading | None, now: TaskReading) -> UsageSample:
-    """Return the use of a task with its traffic a second."""
-    received = sent = 0
-    if before is not None and now.at_s > before.at_s:
-        elapsed_s = now.at_s - before.at_s
-        received = round(max(0, now.network_rx_bytes - before.network_rx_bytes) / elapsed_s)
-        sent = round(max(0, now.network_tx_bytes - before.network_tx_bytes) / elapsed_s)
-    return UsageSample(
-        usage.cpu_millis, usage.memory_bytes, received, sent, usage.connections_millis
-    )
 
 
 def _read_same_run(group: CgroupFiles, at_s: float) -> TaskReading | None:

@@ -39,7 +39,6 @@ _PROJECT_BY_TYPE: Final[Mapping[str, Callable[[Any], str]]] = {
     "StoredVolume": lambda volume: volume.project,
     "ProtectedVolume": lambda volume: volume.project,
     "ReplicatedVolume": lambda volume: volume.project,
-    "SlotUsage": lambda usage: usage.slot.project,
     "DnsEndpoint": lambda entry: entry.endpoint.slot.project,
 }
 # Fields for the cluster's operators, which can mention any project.

@@ -41,7 +41,6 @@ from dray.views import (
     MembersAnswer,
     StorageAnswer,
     StorageRemoved,
-    UsageHistory,
 )
 
 RELAYS_MAX: Final = 512  # open at once on this scheduler
@@ -65,7 +64,6 @@ _OUTPUT_CLASS_BY_KIND: Final[dict[str, type[RelayOutput]]] = {
     "directory": DirectoryReport,
     "compose": ComposeReport,
     "removed": StorageRemoved,
-    "usage": UsageHistory,
     "build": BuildReport,
     "backup": BackupReport,
     "tunnel": TunnelData,

@@ -33,7 +33,13 @@ _CLASSES_AND_MODULES: Final = (
     *("dray.DeployTimedOut", "dray.client.Client", "dray.client.SyncClient", "dray.client.Write"),
     "dray.access.deploy_key",
 )
-_INTERNAL_RPCS: Final = {"ApplyLargeProject", "Deploy", "GetLargeProject", "PullImages"}
+_INTERNAL_RPCS: Final = {
+    "ApplyLargeProject",
+    "CopyMetrics",
+    "Deploy",
+    "GetLargeProject",
+    "PullImages",
+}
 
 
 def describe() -> Described:

@@ -16,11 +16,17 @@ OLD_SPELLINGS: Final = (
     *("restore", "recover-admin", "recover-quorum", "backup-target save-cluster"),
     *("volume backups", "volume recover", "ingress authority"),
 )
+ONE_HOUR_HISTORY: Final = (
+    *("calls.get_usage_history", "blocking calls.get_usage_history"),
+    *(f"types.dray.views.Usage{name}" for name in ("History", "Query", "Series")),
+    *("types.dray.views.GetUsageHistoryResponse", "types.dray.views.SlotUsage"),
+)
 # The changelog lists each of these as an upgrade step.
 DELIBERATE_BREAKS: Final = {
     *(f"commands.{spelling} is gone" for spelling in OLD_SPELLINGS),
     "commands.run without a service is gone",  # it was `dray daemon`
     "commands.cluster upgrade.flags.--ssh is gone",
+    *(f"{name} is gone" for name in ONE_HOUR_HISTORY),
 }
 
 

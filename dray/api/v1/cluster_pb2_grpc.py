@@ -400,11 +400,6 @@ class ClusterServiceStub:
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.WaitRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.WaitResponse.FromString,
                 _registered_method=True)
-        self.GetUsageHistory = channel.unary_unary(
-                '/dray.api.v1.ClusterService/GetUsageHistory',
-                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryRequest.SerializeToString,
-                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryResponse.FromString,
-                _registered_method=True)
         self.GetMetrics = channel.unary_unary(
                 '/dray.api.v1.ClusterService/GetMetrics',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetMetricsRequest.SerializeToString,
@@ -1345,13 +1340,6 @@ class ClusterServiceServicer:
 
     def Wait(self, request, context):
         """Streams the progress of a write until its outcome. Resumes from its last position.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def GetUsageHistory(self, request, context):
-        """Returns what a node and the slots on it have used in the last hour.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2315,11 +2303,6 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.Wait,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.WaitRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.WaitResponse.SerializeToString,
-            ),
-            'GetUsageHistory': grpc.unary_unary_rpc_method_handler(
-                    servicer.GetUsageHistory,
-                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryRequest.FromString,
-                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryResponse.SerializeToString,
             ),
             'GetMetrics': grpc.unary_unary_rpc_method_handler(
                     servicer.GetMetrics,
@@ -4714,33 +4697,6 @@ class ClusterService:
             '/dray.api.v1.ClusterService/Wait',
             dray_dot_api_dot_v1_dot_cluster__pb2.WaitRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.WaitResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def GetUsageHistory(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/dray.api.v1.ClusterService/GetUsageHistory',
-            dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryRequest.SerializeToString,
-            dray_dot_api_dot_v1_dot_cluster__pb2.GetUsageHistoryResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -211,8 +211,6 @@ class ClusterServiceStub:
     """Streams objects as they are and then every change. Resumes from a store revision."""
     Wait: _grpc.UnaryStreamMultiCallable[_cluster_pb2.WaitRequest, _cluster_pb2.WaitResponse]
     """Streams the progress of a write until its outcome. Resumes from its last position."""
-    GetUsageHistory: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetUsageHistoryRequest, _cluster_pb2.GetUsageHistoryResponse]
-    """Returns what a node and the slots on it have used in the last hour."""
     GetMetrics: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetMetricsRequest, _cluster_pb2.GetMetricsResponse]
     """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile."""
     CopyMetrics: _grpc.UnaryStreamMultiCallable[_cluster_pb2.CopyMetricsRequest, _cluster_pb2.CopyMetricsResponse]
@@ -555,8 +553,6 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Streams objects as they are and then every change. Resumes from a store revision."""
     Wait: _aio.UnaryStreamMultiCallable[_cluster_pb2.WaitRequest, _cluster_pb2.WaitResponse]  # type: ignore[assignment]
     """Streams the progress of a write until its outcome. Resumes from its last position."""
-    GetUsageHistory: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetUsageHistoryRequest, _cluster_pb2.GetUsageHistoryResponse]  # type: ignore[assignment]
-    """Returns what a node and the slots on it have used in the last hour."""
     GetMetrics: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetMetricsRequest, _cluster_pb2.GetMetricsResponse]  # type: ignore[assignment]
     """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile."""
     CopyMetrics: _aio.UnaryStreamMultiCallable[_cluster_pb2.CopyMetricsRequest, _cluster_pb2.CopyMetricsResponse]  # type: ignore[assignment]
@@ -1334,14 +1330,6 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.WaitResponse], _abc.AsyncIterator[_cluster_pb2.WaitResponse]]:
         """Streams the progress of a write until its outcome. Resumes from its last position."""
-
-    @_abc_1.abstractmethod
-    def GetUsageHistory(
-        self,
-        request: _cluster_pb2.GetUsageHistoryRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_cluster_pb2.GetUsageHistoryResponse, _abc.Awaitable[_cluster_pb2.GetUsageHistoryResponse]]:
-        """Returns what a node and the slots on it have used in the last hour."""
 
     @_abc_1.abstractmethod
     def GetMetrics(

@@ -2936,7 +2936,6 @@ class OpenRelay(_message.Message):
     CONNECT_FIELD_NUMBER: _builtins.int
     STORAGE_FIELD_NUMBER: _builtins.int
     REMOVE_STORAGE_FIELD_NUMBER: _builtins.int
-    USAGE_FIELD_NUMBER: _builtins.int
     INSPECT_IMAGES_FIELD_NUMBER: _builtins.int
     SAVE_IMAGE_FIELD_NUMBER: _builtins.int
     PROJECT_IMAGES_FIELD_NUMBER: _builtins.int
@@ -3005,10 +3004,6 @@ class OpenRelay(_message.Message):
     @_builtins.property
     def remove_storage(self) -> Global___StorageRemoval:
         """Remove some of that."""
-
-    @_builtins.property
-    def usage(self) -> Global___UsageQuery:
-        """Say what the machine and its slots have used in the last hour."""
 
     @_builtins.property
     def inspect_images(self) -> _stream_pb2.ImageQuery:
@@ -3111,7 +3106,6 @@ class OpenRelay(_message.Message):
         connect: _stream_pb2.PortTarget | None = ...,
         storage: Global___StorageQuery | None = ...,
         remove_storage: Global___StorageRemoval | None = ...,
-        usage: Global___UsageQuery | None = ...,
         inspect_images: _stream_pb2.ImageQuery | None = ...,
         save_image: _stream_pb2.ImageLookup | None = ...,
         project_images: Global___ProjectImageRequest | None = ...,
@@ -3134,11 +3128,11 @@ class OpenRelay(_message.Message):
         build: _build_pb2.BuildOrder | None = ...,
         transfer: _replication_pb2.TransferGrant | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "build", b"build", "check_address", b"check_address", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "inspect_layer", b"inspect_layer", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "build", b"build", "check_address", b"check_address", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "inspect_layer", b"inspect_layer", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "build", b"build", "check_address", b"check_address", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "inspect_layer", b"inspect_layer", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "build", b"build", "check_address", b"check_address", "check_ports", b"check_ports", "compose", b"compose", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "directory", b"directory", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "inspect_layer", b"inspect_layer", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "reboot_host", b"reboot_host", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports", "daemon_logs", "task_image", "store_bundle", "send_bundle", "tunnel_connection", "inspect_data", "directory", "reboot_host", "compose", "inspect_layer", "check_address", "build"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports", "daemon_logs", "task_image", "store_bundle", "send_bundle", "tunnel_connection", "inspect_data", "directory", "reboot_host", "compose", "inspect_layer", "check_address", "build"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 
@@ -3309,7 +3303,6 @@ class RelayRequest(_message.Message):
     PULL_FIELD_NUMBER: _builtins.int
     STORAGE_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
-    USAGE_FIELD_NUMBER: _builtins.int
     IMAGE_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     TUNNEL_FIELD_NUMBER: _builtins.int
@@ -3365,10 +3358,6 @@ class RelayRequest(_message.Message):
         """What became of one thing that was to be removed."""
 
     @_builtins.property
-    def usage(self) -> Global___UsageHistory:
-        """What was used."""
-
-    @_builtins.property
     def image(self) -> _stream_pb2.ImageInfo:
         """What was found about one image."""
 
@@ -3422,7 +3411,6 @@ class RelayRequest(_message.Message):
         pull: Global___PullProgress | None = ...,
         storage: Global___StorageAnswer | None = ...,
         removed: Global___StorageRemoved | None = ...,
-        usage: Global___UsageHistory | None = ...,
         image: _stream_pb2.ImageInfo | None = ...,
         backup: _backup_pb2.BackupReport | None = ...,
         tunnel: _backup_pb2.TunnelData | None = ...,
@@ -3434,11 +3422,11 @@ class RelayRequest(_message.Message):
         layer: Global___TaskLayer | None = ...,
         build: _build_pb2.BuildReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "build", b"build", "compose", b"compose", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "layer", b"layer", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "build", b"build", "compose", b"compose", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "layer", b"layer", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "build", b"build", "compose", b"compose", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "layer", b"layer", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "build", b"build", "compose", b"compose", "directory", b"directory", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "layer", b"layer", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image", "backup", "tunnel", "replica", "transfer", "inventory", "directory", "compose", "layer", "build"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "image", "backup", "tunnel", "replica", "transfer", "inventory", "directory", "compose", "layer", "build"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -4247,157 +4235,6 @@ class SecondServer(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SecondServer: _TypeAlias = SecondServer  # noqa: Y015
-
-@_typing.final
-class UsageQuery(_message.Message):
-    """python module: dray.views.usage
-    Defines API messages for the last hour's resource usage of nodes and their slots.
-
-    Asks what a node used, and the slots of a project or service on it; empty: no slots. It covers
-    the last hour.
-    """
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    PROJECT_FIELD_NUMBER: _builtins.int
-    SERVICE_FIELD_NUMBER: _builtins.int
-    project: _builtins.str
-    """Also what the slots of this project used; empty: only the machine."""
-    service: _builtins.str
-    """Only the slots of this service of the project; empty: of all services."""
-    def __init__(
-        self,
-        *,
-        project: _builtins.str = ...,
-        service: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["project", b"project", "service", b"service"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___UsageQuery: _TypeAlias = UsageQuery  # noqa: Y015
-
-@_typing.final
-class UsageHistory(_message.Message):
-    """The usage history of one node. It covers the last hour."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    STEP_S_FIELD_NUMBER: _builtins.int
-    MACHINE_FIELD_NUMBER: _builtins.int
-    SLOTS_FIELD_NUMBER: _builtins.int
-    step_s: _builtins.float
-    """Time between two values, seconds."""
-    @_builtins.property
-    def machine(self) -> Global___UsageSeries:
-        """The host; its traffic and connections are those of its slots.
-        python: default=empty
-        """
-
-    @_builtins.property
-    def slots(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlotUsage]:
-        """The requested slots that the node ran in this time, at most 1,016."""
-
-    def __init__(
-        self,
-        *,
-        step_s: _builtins.float = ...,
-        machine: Global___UsageSeries | None = ...,
-        slots: _abc.Iterable[Global___SlotUsage] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["machine", b"machine"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["machine", b"machine", "slots", b"slots", "step_s", b"step_s"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___UsageHistory: _TypeAlias = UsageHistory  # noqa: Y015
-
-@_typing.final
-class SlotUsage(_message.Message):
-    """What a slot used on one node.
-    python: required=slot
-    """
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    SLOT_FIELD_NUMBER: _builtins.int
-    USED_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def slot(self) -> _state_pb2.SlotKey:
-        """The slot."""
-
-    @_builtins.property
-    def used(self) -> Global___UsageSeries:
-        """The slot's resource usage.
-        python: default=empty
-        """
-
-    def __init__(
-        self,
-        *,
-        slot: _state_pb2.SlotKey | None = ...,
-        used: Global___UsageSeries | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["slot", b"slot", "used", b"used"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["slot", b"slot", "used", b"used"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___SlotUsage: _TypeAlias = SlotUsage  # noqa: Y015
-
-@_typing.final
-class UsageSeries(_message.Message):
-    """Time series of averages over equal intervals up to now, newest last. All have the same length, at
-    most 60.
-    """
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    CPU_MILLIS_FIELD_NUMBER: _builtins.int
-    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
-    RECEIVED_BYTES_FIELD_NUMBER: _builtins.int
-    SENT_BYTES_FIELD_NUMBER: _builtins.int
-    CONNECTIONS_MILLIS_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def cpu_millis(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Thousandths of a CPU."""
-
-    @_builtins.property
-    def memory_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Memory."""
-
-    @_builtins.property
-    def received_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Bytes received a second."""
-
-    @_builtins.property
-    def sent_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Bytes sent a second."""
-
-    @_builtins.property
-    def connections_millis(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Thousandths of the TCP connections that were accepted a second."""
-
-    def __init__(
-        self,
-        *,
-        cpu_millis: _abc.Iterable[_builtins.int] | None = ...,
-        memory_bytes: _abc.Iterable[_builtins.int] | None = ...,
-        received_bytes: _abc.Iterable[_builtins.int] | None = ...,
-        sent_bytes: _abc.Iterable[_builtins.int] | None = ...,
-        connections_millis: _abc.Iterable[_builtins.int] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections_millis", b"connections_millis", "cpu_millis", b"cpu_millis", "memory_bytes", b"memory_bytes", "received_bytes", b"received_bytes", "sent_bytes", b"sent_bytes"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___UsageSeries: _TypeAlias = UsageSeries  # noqa: Y015
 
 @_typing.final
 class DnsQuery(_message.Message):

@@ -1,4 +1,4 @@
-"""Serves the node's metrics and usage history to Prometheus, the leader and containers."""
+"""Serves the node's metrics to Prometheus, the leader and containers."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ from dray.node.resources.monitor import HostMonitor
 from dray.node.resources.proc_files import read_container_counters
 from dray.node.session.calls import fetch_metrics
 from dray.node.session.relays import Relay
-from dray.views import UsageQuery
 
 if TYPE_CHECKING:  # its package would stay in the daemon's memory
     from prometheus_client.registry import Collector
@@ -36,14 +35,10 @@ def declare_monitoring(node: Node, route_counts: _RouteCounts) -> Feature:
     endpoints = MetricsEndpoints(node.agent, node.runtime, fetch, node.clock, node.log)
     return Feature(
         loops={"metrics": endpoints.run},
-        relays={"metrics": partial(_serve_metrics, route_counts), "usage": _serve_usage},
+        relays={"metrics": partial(_serve_metrics, route_counts)},
         start=server.start,
         stop=server.stop,
     )
-
-
-async def _serve_usage(node: Node, relay: Relay, query: UsageQuery) -> None:
-    await relay.send(node.host_monitor.usage_recorder.query_history(query))
 
 
 async def _serve_metrics(counts: _RouteCounts, node: Node, relay: Relay, _: MetricsQuery) -> None:

@@ -1,4 +1,4 @@
-"""Handles the RPCs that query one node for its gossip members, DNS answers or usage history."""
+"""Handles the RPCs that query one node for its gossip members or DNS answers."""
 
 from __future__ import annotations
 
@@ -27,12 +27,9 @@ from dray.views import (
     DnsAnswer,
     DnsQuery,
     ExplainDnsResponse,
-    GetUsageHistoryResponse,
     GossipMember,
     ListMembersResponse,
     MembersAnswer,
-    UsageHistory,
-    UsageQuery,
 )
 
 RESPONSE_TIMEOUT_S: Final = 8.0  # 5 s to open the relay, plus time to read the response
@@ -69,15 +66,6 @@ class NodeQueryHandlers(Handlers):
         record = find_node(state.snapshot, request.node) if request.node else _any_ready_node(state)
         answers = await self._query_node(record, OpenRelay(dns=query), DnsAnswer)
         return HandlerResult(ExplainDnsResponse(node=record.name, answer=answers[-1]), state)
-
-    @Rpc("GetUsageHistory", Right.READ, Routing.LEADER, forward_timeout_s=FORWARDED_QUERY_TIMEOUT_S)
-    async def get_usage_history(self, request: cluster_pb2.GetUsageHistoryRequest) -> HandlerResult:
-        """Return a node's resource usage over the last hour."""
-        query = from_proto(request.query, UsageQuery, name="query")
-        state = self._states.current()
-        record = find_node(state.snapshot, request.node)
-        answers = await self._query_node(record, OpenRelay(usage=query), UsageHistory)
-        return HandlerResult(GetUsageHistoryResponse(history=answers[-1]), state)
 
     async def _query_node[T](
         self, record: NodeRecord, request: OpenRelay, kind: type[T]

@@ -48,7 +48,6 @@ from dray.views import (
     StorageAnswer,
     StorageRemoved,
     Task,
-    UsageHistory,
 )
 
 
@@ -162,7 +161,6 @@ RelayOutput: TypeAlias = (
     | PullProgress
     | StorageAnswer
     | StorageRemoved
-    | UsageHistory
     | BackupReport
     | BuildReport
     | TunnelData

@@ -44,13 +44,9 @@ from dray.views import (
     LogQuery,
     MembersAnswer,
     PortTarget,
-    SlotUsage,
     StorageRemoval,
     StorageRemoved,
     TaskTarget,
-    UsageHistory,
-    UsageQuery,
-    UsageSeries,
     VolumeTarget,
     WatchKind,
     WatchResponse,
@@ -443,18 +439,6 @@ async def test_removing_a_volume_unpins_it_despite_a_concurrent_pin_write(monkey
         assert [result.problem async for result in client.remove_storage("n1", removal)] == [""]
         assert not rivals
         assert (await made.writer.get(stored)).item is None
-
-
-async def test_usage_history_comes_from_the_named_node() -> None:
-    """The query and the history pass through another scheduler unchanged."""
-    async with cluster(2) as made, made.client(made.schedulers[1]) as client:
-        relays = await two_running(made, client)
-        used = UsageSeries((5, 7), (1, 2), (0, 9), (0, 1 << 40), (0, 0))
-        told = UsageHistory(60.0, used, (SlotUsage(a_slot(1), used),))
-        relays.scripts[node_id(2)] = [told]
-        reply = await client.get_usage_history("n2", UsageQuery("shop"))
-        assert reply.history == told
-        assert relays.opened[-1][1].usage == UsageQuery("shop")
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])

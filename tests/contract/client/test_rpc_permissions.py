@@ -51,7 +51,7 @@ TABLE = {
     "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "
     "ListProtectedVolumes ListReplicatedVolumes ListProblems ListRisks ListReleases Wait "
     "GetBuildLog "
-    "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory GetMetrics": (
+    "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetMetrics": (
         f"{READERS} tenant"
     ),
     "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade CheckDrain "

@@ -30,7 +30,7 @@ RESPONDING_RPCS = """
     DiffRevisions ExplainService GetAuthority GetClusterInfo GetConfig GetIngress GetLargeProject
     GetMetrics CopyMetrics
     GetNode GetProject GetProtection GetRebalancing GetReboot GetSecretsKeys GetService GetStatus
-    GetSupportReport GetTakeover GetTask GetUpgrade GetUsageHistory GetWeb InspectData InspectImages
+    GetSupportReport GetTakeover GetTask GetUpgrade GetWeb InspectData InspectImages
     ListAlertTargets ListBackupTargets ListComposeProjects ListDeployKeys ListDnsNames ListEvents
     ListJobs ListNodes ListProblems ListProjects ListProtectedVolumes ListRegistryLogins
     ListReleases ListReplicatedVolumes ListRevisions ListRisks ListSecrets ListServices ListStorage

@@ -23,9 +23,7 @@ from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.certificate.files import CertificateStore
 from dray.node.features.containers.feature import _serve_logs
 from dray.node.features.images.feature import declare_images
-from dray.node.features.monitoring.feature import _serve_usage
 from dray.node.features.volumes.feature import _serve_copy_to
-from dray.node.resources.core.usage_history import UsageRecorder
 from dray.node.session.relays import RelayServer
 from dray.node.session.reports import StatusReporter
 from dray.node.session.stream import Session, SessionDependencies, SessionSettings
@@ -95,9 +93,8 @@ async def daemon(
     settings = SessionSettings(addresses, certificate)
     transport = Transport("127.0.0.1", clock)
     relays = RelayServer(settings, replace(identity, cluster_id=CLUSTER_ID), transport, clock, log)
-    monitor = SimpleNamespace(usage_recorder=UsageRecorder())
-    node = SimpleNamespace(agent=agent, runtime=runtime, host_monitor=monitor)
-    handlers = {**declare_images().relays, "copy_to": _serve_copy_to, "usage": _serve_usage}
+    node = SimpleNamespace(agent=agent, runtime=runtime)
+    handlers = {**declare_images().relays, "copy_to": _serve_copy_to}
     handlers["logs"] = _serve_logs
     relays.handlers = {purpose: partial(serve, node) for purpose, serve in handlers.items()}
     parts = SessionDependencies(

@@ -40,7 +40,7 @@ from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Delete, Put
-from dray.views import CopyOptions, ImageFetch, StorageRemoval, TaskTarget, UsageHistory, UsageQuery
+from dray.views import CopyOptions, ImageFetch, StorageRemoval, TaskTarget
 from tests.integration.node.node_stream_server import EPOCH, Cluster, listening, term
 from tests.integration.node.session_daemon import Daemon, daemon
 from tests.lab.wait import until
@@ -380,21 +380,6 @@ async def test_an_uploaded_archive_is_unpacked_only_once_fully_received(
             assert [message async for message in relay.output()] == []
     (container,) = engine.containers.values()
     assert (events, container.files["/root/note"]) == (["received", "unpacking"], b"new")
-
-
-async def test_the_leader_fetches_a_nodes_usage_history(tmp_path: Path, engine: FakeEngine) -> None:
-    """One that has just begun has nothing but this minute."""
-    async with (
-        scheduler() as (cluster, address),
-        daemon(tmp_path / "n", engine, (address,)) as node,
-    ):
-        await until(lambda: node.session.connection is not None)
-        asked = OpenRelay(usage=UsageQuery("shop"))
-        node_id = node.session.identity.node_id
-        async with cluster.service.relays.open(node_id, asked) as relay:
-            (told,) = [each async for each in relay.output()]
-        assert isinstance(told, UsageHistory)
-        assert (told.step_s, told.machine.cpu_millis, told.slots) == (60.0, (0,), ())
 
 
 async def test_tasks_keep_running_without_a_leader_and_are_reported_in_the_next_term(

@@ -14,8 +14,10 @@ from dray.client import Client
 from tests.tools.manual.markdown import table
 
 RPCS: Final = frozenset(cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name)
-# The client uses these by itself, for a project that does not fit into one message.
-_INTERNAL_RPCS: Final = frozenset({"ApplyLargeProject", "Deploy", "GetLargeProject", "PullImages"})
+# Schedulers use these, or the client by itself, for a project that does not fit into one message.
+_INTERNAL_RPCS: Final = frozenset(
+    {"ApplyLargeProject", "CopyMetrics", "Deploy", "GetLargeProject", "PullImages"}
+)
 # The page's introduction covers them.
 _COMMON_FIELDS: Final = frozenset({"header", "next_page_token"})
 

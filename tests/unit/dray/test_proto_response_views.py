@@ -34,6 +34,7 @@ def test_every_cluster_rpc_response_has_a_view_class() -> None:
     parts = {
         "ExecResponse",
         "CopyFromTaskResponse",
+        "CopyMetricsResponse",
         "DownloadBundleResponse",
         "ForwardPortResponse",
     }

@@ -16,7 +16,6 @@ from dray.node.resources.core.capacity import DiskReading
 from dray.node.resources.monitor import HostMonitor
 from dray.node.resources.proc_files import CgroupFiles, TaskReading
 from dray.node.system.faults import FaultRegistry
-from dray.views import UsageQuery, UsageSeries
 from tests.support.builders import a_slot, task_id
 from tests.support.fakes.engine import FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
@@ -96,10 +95,10 @@ async def test_a_full_containerd_image_disk_is_a_fault_only_if_the_engine_uses_i
     assert "free at /images" in told(faults)[FaultKind.DISK_FULL]
 
 
-async def test_task_usage_is_recorded_per_slot(
+async def test_task_usage_has_a_cpu_rate_and_traffic_counters(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its traffic is that of a second, as CPU is; a new container begins at nothing."""
+    """The leader derives the rates of traffic from the counters."""
     readings = iter(
         TaskReading(at_s, int(at_s * 5e8), 8 << 20, 1, int(at_s * 1_000), int(at_s * 10), 0, 0)
         for at_s in (10.0, 20.0)
@@ -121,6 +120,5 @@ async def test_task_usage_is_recorded_per_slot(
     )
     for _ in range(2):
         await watch._measure_tasks()
-    (kept,) = watch.usage_recorder.query_history(UsageQuery(slot.project)).slots
-    assert kept.slot == slot
-    assert kept.used == UsageSeries((250,), (8 << 20,), (500,), (5,), (0,))
+    (used,) = watch.task_usages()
+    assert (used.cpu_millis, used.memory_bytes, used.network_rx_bytes) == (500, 8 << 20, 20_000)
