@@ -112,6 +112,9 @@ guides/local-directories | can be recovered for {count} days | cluster.directori
 guides/local-directories | keeps the earlier file for {count} days | cluster.directories.RECOVERY_DAYS
 guides/local-directories | refreshed every {count} seconds | scheduler.features.directories.mirroring.REFRESH_INTERVAL_S
 guides/migrate-from-compose | reports that for {time_words} | node.features.takeovers.guard.REPORTED_FOR_S
+guides/monitoring | records the last {count} days | scheduler.features.history.core.retention.KEPT_DAYS
+guides/monitoring | history takes at most {size} | scheduler.features.history.core.retention.HISTORY_BYTES_MAX
+guides/monitoring | less than {size} of the disk is free | scheduler.features.history.files.FREE_BYTES_MIN
 guides/monitoring | archives at most {count} lines | node.agent.logs.archiver.LINES_MAX
 guides/monitoring | the archive shrinks to {size} | node.agent.logs.archive.FULL_DISK_BYTES_MAX
 guides/monitoring | which reads {count} nodes at a time | scheduler.features.monitoring.feature.NODE_SCRAPES_MAX

@@ -101,7 +101,6 @@ from dray.views import (
     StreamLogsResponse,
     Task,
     UpdateNodeResponse,
-    UsageQuery,
     Verdict,
     WatchKind,
     WatchResponse,
@@ -113,7 +112,6 @@ from tests.support.tui.paged_logs import answer_query
 __all__ = ["HEADER", "NOW_S", "FakeClient", "a_screen_node", "a_screen_task", "shop"]
 
 MIB = 1024**2
-NO_SLOTS = UsageQuery()
 NOW_S = 1_700_000_000.0
 HEADER = ResponseHeader(CLUSTER_ID, 1, is_observed=True)
 UNHEALTHY = "the check failed 3 times: connection to 10.192.4.7:5432 refused"

@@ -36,6 +36,7 @@ from dray.scheduler.commands import commit
 from dray.scheduler.commands.core.rules.revision_files import KEPT_FILES_BYTES_MAX
 from dray.scheduler.features.credentials.core import deploy_keys
 from dray.scheduler.features.credentials.deploy_keys import _OIDC_SESSION_TTL_S
+from dray.scheduler.features.history.core import recorder, retention
 from dray.scheduler.features.sync.core import build_log, changes, release, tree
 from dray.scheduler.features.sync.git import GitLimits
 from dray.scheduler.features.sync.previews.core import branches
@@ -236,6 +237,10 @@ def render_retention() -> str:
         ),
         "runs": f"{RUN_HISTORY_MAX} per job",
         "events": f"{cluster.events_max:,}",
+        "history of metrics": (
+            f"{retention.KEPT_DAYS} days and {format_size(retention.HISTORY_BYTES_MAX)} per "
+            f"manager; {recorder.ROWS_MAX // 2:,} nodes, projects, services and routes at a time"
+        ),
         "archived logs": (
             f"{LOGS_MAX:,} containers and {format_size(LogRetention().bytes_max)} per node"
         ),
