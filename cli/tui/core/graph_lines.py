@@ -43,7 +43,8 @@ class _Columns:
 
     def get_time(self, column: int) -> float:
         """Return the start of a column's first point."""
-        return self._reply.start_unix_s + self.list_points(column).start * self._reply.step_s
+        first: int = self.list_points(column).start
+        return self._reply.start_unix_s + first * self._reply.step_s
 
     def read(self, series: MetricSeries, column: int) -> float:
         """Return the highest minute of a column, so that no spike is hidden; negative: no data."""
