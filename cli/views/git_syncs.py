@@ -60,10 +60,10 @@ class SyncsView:
                     "; ".join(
                         (
                             *_describe_running_build(sync),
+                            *sync.urls,
                             *sync.problems,
                             *sync.drift,
                             *sync.warnings,
-                            *sync.urls,
                         )
                     ),
                 )

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.errors import AlreadyExists, FailedPrecondition, PermissionDenied
+from dray.errors import AlreadyExists, FailedPrecondition, PermissionDenied, Unavailable
 from dray.images import project_image_name
 from dray.model import MountKind, ProjectSpec, ServiceKey
 from dray.scheduler.features.sync.git import Repository
@@ -21,7 +21,15 @@ from dray.scheduler.store.core.records import IngressKey, ProjectRecord, VolumeP
 from dray.scheduler.store.core.volume_records import ProtectionRecord
 from dray.scheduler.store.interface import Put
 from dray.utils.backoff import Backoff
-from dray.views import ProtectionDefaults, Role, StoredImage, SyncSpec, SyncState, User
+from dray.views import (
+    ProtectionDefaults,
+    Role,
+    StorageAnswer,
+    StoredImage,
+    SyncSpec,
+    SyncState,
+    User,
+)
 from tests.contract.client.rig import DEADLINE_S
 from tests.contract.sync.rig import compose, fetch, run_in_background, sync_rig
 from tests.support.builders import a_node
@@ -308,6 +316,34 @@ async def test_removal_takes_only_the_previews_own_volumes_and_images(remote):
         own, other = (project_image_name(name, "app:0") for name in ("shop--x", "shop--xy"))
         image = StoredImage("sha256:1", (own, other, "app:1"))
         assert removal.list_image_names(rig.snapshot, "shop--x", [image]) == [own]
+
+
+async def test_removal_waits_for_a_node_that_is_down(remote, monkeypatch):
+    """Another leader finishes it, and the node loses the preview's images."""
+    name, missed, removed = project_image_name("shop--x", "app:1"), asyncio.Event(), []
+
+    async def ask_absent(*_):
+        missed.set()
+        raise Unavailable("the node is down")
+
+    async def ask_present(_relays, _node_id, request, *_):
+        removed.extend(request.remove_storage.images if request.remove_storage else ())
+        return [StorageAnswer(images=(StoredImage("sha256:1", (name,)),))] * bool(request.storage)
+
+    async with sync_rig(remote) as rig, run_in_background(delete_removed_projects(rig)):
+        await rig.add(SITE, previews=("*",))
+        await git(rig, "branch", "x")
+        await settle(rig, "shop--x")
+        await rig.made.register(a_node(1))
+        monkeypatch.setattr(loops, "ask_node", ask_absent)
+        await rig.client.remove_sync("shop")
+        await asyncio.wait_for(missed.wait(), DEADLINE_S)
+        await rig.term.aclose()
+        assert "being removed" in (await rig.client.list_syncs()).syncs[0].problems[-1]
+        monkeypatch.setattr(loops, "ask_node", ask_present)
+        await rig.begin_term()
+        await wait_until(rig, lambda: not rig.snapshot.syncs)
+        assert removed == [name]
 
 
 async def test_user_needs_the_right_to_the_previews(remote, https):
