@@ -156,8 +156,9 @@ def test_a_step_yields_to_containers(host: Host) -> None:
 
 def test_the_cache_is_trimmed_to_a_size(host: Host, builder: str) -> None:
     """What fits stays."""
-    files = {"Dockerfile": f"{BASE}RUN head -c 9000000 /dev/urandom >/f\nRUN false"}
-    build(host, make_order(make_step("web")), files)
+    files = {"Dockerfile": f"{BASE}RUN head -c 9000000 /dev/urandom >/f"}
+    (image,) = build(host, make_order(make_step("web")), files)[1]["images"]
+    host.docker.images.remove(image["reference"])  # Docker does not count the layers of images
 
     async def trim() -> list[int]:
         runtime = DockerRuntime(host.docker_socket)
