@@ -171,7 +171,7 @@ class Chart {
     const rows = anchor !== null ? [] : [
       ...lines.map((line) => html("p", {}, drawSwatch(line), html("span", {}, line.name || this.graph.title), " ", html("b", {}, describePoint(line.points[cursor])))),
       ...(data.missing[cursor] && lines[0].points[cursor] ? [html("p", { class: "dim" }, `no data for ${data.missing[cursor]} min`)] : []),
-      ...marks.map((mark) => html("p", { class: "note" }, drawSymbol(mark), `${clockFormat.format(mark.at * 1000)} ${mark.text}`)),
+      ...marks.map((mark) => html("p", { class: "note" }, drawSymbol(mark), html("span", {}, `${clockFormat.format(mark.at * 1000)} ${mark.text}`))),
     ];
     this.tooltip.replaceChildren(html("p", { class: "dim" }, time), ...rows);
     this.plot.setAttribute("aria-valuetext", [time, ...rows.map((row) => row.textContent)].join("; "));
