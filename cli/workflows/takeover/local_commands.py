@@ -30,7 +30,18 @@ if TYPE_CHECKING:
     from dray.cli.base.context import Context
 
 CLUSTER_TIMEOUT_S: Final = 3.0
-_CLUSTER_FLAGS: Final = ("access", "grep", "node", "previous", "revision")  # Compose lacks these
+# Compose lacks these.
+_CLUSTER_FLAGS: Final = (
+    "access",
+    "after",
+    "at",
+    "before",
+    "grep",
+    "node",
+    "previous",
+    "revision",
+    "search",
+)
 
 
 def run_locally(verb: str, args: argparse.Namespace, context: Context) -> int | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 
 import pytest
@@ -144,10 +143,10 @@ def test_a_drain_shows_its_warnings_before_and_new_ones_after_the_confirmation()
         expect(page.locator("#node")).to_contain_text("network broken: no tunnel")
         page.get_by_role("button", name="Drain").click()
         notices = page.locator("dialog .notice")
-        expect(notices).to_have_text([re.compile(database), re.compile("without n2, shop/db")])
+        expect(notices).to_contain_text([database, "1 changed file", "without n2, shop/db"])
         client.update_node = warn_before(update_node, database, "n3 is full")
         page.get_by_role("button", name="Confirm").click()
-        expect(notices).to_have_count(3)
+        expect(notices).to_have_count(4)
         expect(notices.last).to_have_text("Warning: n3 is full")
         page.screenshot(path=SCREENSHOTS / "drain.png")
         page.get_by_role("button", name="Close").click()
