@@ -56,8 +56,8 @@ guides/clustered-software | `update_config.monitor` ({time}) | model.service.Upd
 guides/dashboard | reaches no manager for {time} | cli.web.session_clients.DISCONNECTED_TIMEOUT_S
 guides/dashboard | A list shows {count} rows | cli.web.table_rows.ROWS_MAX
 guides/dashboard | rows, or {count} replicas | cli.web.panels.REPLICAS_MAX
-guides/dashboard | log page shows {count} lines | cli.web.panels.LOG_LINES_MAX
-guides/dashboard | lines of up to {count} characters | cli.web.panels.LOG_LINE_LENGTH_MAX
+guides/dashboard | page of logs has {count} lines | cli.web.log_panels.LOG_LINES_MAX
+guides/dashboard | lines of up to {count} characters | cli.web.log_panels.LOG_LINE_LENGTH_MAX
 guides/dashboard | A user may have up to {count} sessions | scheduler.features.web.core.sessions.SESSIONS_PER_USER_MAX
 guides/dashboard | A node serves {count} sessions | cli.web.session_clients.SESSIONS_MAX
 guides/dashboard | and {count} login requests a minute | cli.web.cluster_login.LOGINS_PER_MINUTE_MAX
@@ -118,6 +118,9 @@ guides/monitoring | less than {size} of the disk is free | scheduler.features.hi
 guides/monitoring | archives at most {count} lines | node.agent.logs.archiver.LINES_MAX
 guides/monitoring | the archive shrinks to {size} | node.agent.logs.archive.FULL_DISK_BYTES_MAX
 guides/monitoring | which reads {count} nodes at a time | scheduler.features.monitoring.feature.NODE_SCRAPES_MAX
+guides/monitoring | one page: {count} lines | cli.commands.logs.PAGE_LINES_DEFAULT
+guides/monitoring | A side has at most {count} lines | daemon.log_pages.PAGE_LINES_MAX
+guides/monitoring | ends early after {size} | daemon.log_pages.PAGE_BYTES_MAX
 guides/monitoring | the last {word} log lines | scheduler.features.projects.log_tails.LOG_LINES
 guides/monitoring | at most one message every {time} | scheduler.features.alerts.dispatcher.MESSAGE_INTERVAL_MIN_S
 guides/monitoring | has crashed {word} times in a row | cluster.crash_loops.CRASH_LOOP_MIN_RUNS
