@@ -5,7 +5,7 @@ import { CLOCK, DAY } from "./times.js";
 
 const HEIGHT = 168;
 const MARGIN = { left: 72, right: 10, top: 18, bottom: 22 };
-const TICK_SPACING_MIN = 72; // pixels
+const TICK_SPACING_MIN = 56; // pixels
 const DRAG_MIN = 8; // pixels; less is a click
 const RANGE_S_MIN = 600;
 const COLOUR_COUNT = 8;
