@@ -27,7 +27,7 @@ from operator import itemgetter
 from typing import IO, Any, Final, NamedTuple
 
 from dray.scheduler.features.history.core.marks import NODE
-from dray.scheduler.features.history.core.rows import Row, RowKey, Summary
+from dray.scheduler.features.history.core.rows import COLUMNS_BY_TABLE, Row, RowKey, Summary
 from dray.scheduler.features.history.core.subjects import Subject
 from dray.views import Mark
 
@@ -184,7 +184,9 @@ def _encode(rows: Iterable[tuple[bytes, Mapping[int, Row]]], marks: Iterable[Mar
         else:
             columns = list(zip(*(row for _, row in sorted(by_minute.items())), strict=True))
             section = zlib.compress(_encode_json(columns).encode())
-            summary = list(map(sum, columns)), list(map(max, columns))
+            # A histogram needs no peaks; a table of a later release keeps them all.
+            metrics = columns[: len(COLUMNS_BY_TABLE.get(decode_key(key).table, columns))]
+            summary = list(map(sum, columns)), list(map(max, metrics))
             entry = (minutes, *summary, len(sections), len(section))
             sections += section
         keys += key + b"\n"

@@ -35,7 +35,6 @@ PART_POINTS_MAX: Final = 8_000  # of all parts together: 1 MB in a response
 PART_MINUTES_MAX: Final = 40_000  # beyond it, parts are read from the summaries of hours
 
 _Points: TypeAlias = dict[int, Summary]
-_Target: TypeAlias = tuple[_Points, int]  # where a key's rows go, and their number of metrics
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,19 +85,22 @@ class SeriesReader:
         self._points: defaultdict[tuple[Subject, str], _Points] = defaultdict(dict)
         self._find_target = functools.cache(self._match)
         self._last_keys: Sequence[bytes] = ()
-        self._targets: list[_Target | None] = []
+        self._is_wanted: list[bool] = []  # for each of those keys
+        self._targets: list[_Points] = []  # for each wanted one
 
     def find_parts(self, block: Block) -> None:
         """Add the parts that a block has to `parts`."""
         if (keys := block.read_keys()) is not self._last_keys:
-            self._last_keys, self._targets = keys, list(map(self._find_target, keys))
+            found = list(map(self._find_target, keys))
+            self._last_keys, self._is_wanted = keys, [points is not None for points in found]
+            self._targets = [points for points in found if points is not None]
 
     def add_block(self, block: Block, skipped: int, grid: Grid) -> None:
         """Add a block's rows, except those of the `skipped` minutes of its hour."""
         self.find_parts(block)
-        if not (targets := list(filter(None, self._targets))):
+        if not (targets := self._targets):
             return
-        entries = compress(block.read_entries(), self._targets)
+        entries = compress(block.read_entries(), self._is_wanted)
         offset, step = block.id.hour * HOUR_MINUTES - grid.start_minute, grid.step_minutes
         if step % HOUR_MINUTES == 0 and not skipped:
             for target, summary in zip(targets, decode_summaries(entries), strict=True):
@@ -120,7 +122,7 @@ class SeriesReader:
         )
         return MetricHistory(*subject, tuple(chain(*series)), tuple(max(0, n) for n in missing))
 
-    def _match(self, encoded: bytes) -> _Target | None:
+    def _match(self, encoded: bytes) -> _Points | None:
         key = decode_key(encoded)
         if (subject := self._query.match(key)) is None:
             return None
@@ -128,19 +130,14 @@ class SeriesReader:
             if len(self.parts) > PARTS_MAX:
                 return None
             self.parts.add(subject)
-        return self._points[subject, key.table], len(COLUMNS_BY_TABLE[key.table])
+        return self._points[subject, key.table]
 
 
-def _add_summary(target: _Target, number: int, new: Summary) -> None:
-    (points, metric_count), (row_count, sums, peaks) = target, new
-    if (known := points.get(number)) is None:
-        points[number] = row_count, sums, peaks[:metric_count]
-    else:
-        points[number] = (
-            known[0] + row_count,
-            list(map(add, known[1], sums, strict=True)),
-            list(map(max, known[2], peaks, strict=False)),
-        )
+def _add_summary(points: _Points, number: int, new: Summary) -> None:
+    if (known := points.get(number)) is not None:
+        peaks = [a if a > b else b for a, b in zip(known[2], new[2], strict=False)]
+        new = known[0] + new[0], list(map(add, known[1], new[1], strict=True)), peaks
+    points[number] = new
 
 
 def _build_series(table: str, points: Mapping[int, Summary], count: int) -> Iterator[MetricSeries]:

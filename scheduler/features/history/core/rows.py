@@ -11,7 +11,7 @@ from dray.scheduler.state.core.traffic import RequestStats
 Row: TypeAlias = Sequence[int]
 """One number for each column of a table. Rows of `REQUESTS` go on with a histogram of durations."""
 Summary: TypeAlias = tuple[int, Row, Row]
-"""The number of some rows, and the sum and the maximum of each column."""
+"""The number of some rows, the sum of each column, and the maximum of each metric."""
 
 USAGE: Final = "usage"
 DISK: Final = "disk"
