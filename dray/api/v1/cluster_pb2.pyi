@@ -9496,6 +9496,9 @@ class CopyMetricsRequest(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     HOURS_FIELD_NUMBER: _builtins.int
     MINUTES_FIELD_NUMBER: _builtins.int
+    FOLLOW_FIELD_NUMBER: _builtins.int
+    follow: _builtins.bool
+    """Then send each new minute, for as long as this scheduler leads."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -9514,10 +9517,11 @@ class CopyMetricsRequest(_message.Message):
         header: _types_pb2.RequestHeader | None = ...,
         hours: _abc.Iterable[_builtins.int] | None = ...,
         minutes: _abc.Iterable[_builtins.int] | None = ...,
+        follow: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "hours", b"hours", "minutes", b"minutes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "header", b"header", "hours", b"hours", "minutes", b"minutes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

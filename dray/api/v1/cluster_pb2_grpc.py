@@ -1353,7 +1353,7 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CopyMetrics(self, request, context):
-        """For other schedulers: sends the recorded history that they lack. The leader keeps sending.
+        """For other schedulers: sends the recorded history that they lack.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -214,7 +214,7 @@ class ClusterServiceStub:
     GetMetrics: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetMetricsRequest, _cluster_pb2.GetMetricsResponse]
     """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile."""
     CopyMetrics: _grpc.UnaryStreamMultiCallable[_cluster_pb2.CopyMetricsRequest, _cluster_pb2.CopyMetricsResponse]
-    """For other schedulers: sends the recorded history that they lack. The leader keeps sending."""
+    """For other schedulers: sends the recorded history that they lack."""
     ExplainDns: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ExplainDnsRequest, _cluster_pb2.ExplainDnsResponse]
     """Says what a node's DNS answers for a name, and why."""
     StreamLogs: _grpc.UnaryStreamMultiCallable[_cluster_pb2.StreamLogsRequest, _cluster_pb2.StreamLogsResponse]
@@ -556,7 +556,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     GetMetrics: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetMetricsRequest, _cluster_pb2.GetMetricsResponse]  # type: ignore[assignment]
     """Returns the recorded metrics of a project, service, route or node, and what happened meanwhile."""
     CopyMetrics: _aio.UnaryStreamMultiCallable[_cluster_pb2.CopyMetricsRequest, _cluster_pb2.CopyMetricsResponse]  # type: ignore[assignment]
-    """For other schedulers: sends the recorded history that they lack. The leader keeps sending."""
+    """For other schedulers: sends the recorded history that they lack."""
     ExplainDns: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ExplainDnsRequest, _cluster_pb2.ExplainDnsResponse]  # type: ignore[assignment]
     """Says what a node's DNS answers for a name, and why."""
     StreamLogs: _aio.UnaryStreamMultiCallable[_cluster_pb2.StreamLogsRequest, _cluster_pb2.StreamLogsResponse]  # type: ignore[assignment]
@@ -1345,7 +1345,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_pb2.CopyMetricsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.CopyMetricsResponse], _abc.AsyncIterator[_cluster_pb2.CopyMetricsResponse]]:
-        """For other schedulers: sends the recorded history that they lack. The leader keeps sending."""
+        """For other schedulers: sends the recorded history that they lack."""
 
     @_abc_1.abstractmethod
     def ExplainDns(

@@ -126,14 +126,16 @@ class HistoryService(Handlers):
                 log_failure(self._environment.log, "history not copied", DrayError, OSError),
                 contextlib.suppress(Unimplemented),  # its release keeps no history
             ):
-                await self._receive_blocks(address)
+                await self._receive_blocks(address, follow=is_leader)
                 if not is_leader:
                     return
             await self._environment.clock.sleep(COPY_RETRY_INTERVAL_S)
 
-    async def _receive_blocks(self, address: str) -> None:
+    async def _receive_blocks(self, address: str, *, follow: bool) -> None:
         unwanted = await self._writes.run(self._files.list_unwanted_minutes)
-        request = cluster_pb2.CopyMetricsRequest(hours=unwanted, minutes=unwanted.values())
+        request = cluster_pb2.CopyMetricsRequest(
+            hours=unwanted, minutes=unwanted.values(), follow=follow
+        )
         call = self._app.peers.stream(parse_host_port(address), "CopyMetrics", request)
         data = bytearray()
         async with contextlib.aclosing(call):
@@ -183,7 +185,7 @@ class HistoryService(Handlers):
                             data=data[start:end], hour=hour, minutes=minutes * (end >= len(data))
                         )
                     unwanted[hour] = unwanted.get(hour, 0) | minutes
-            if not is_recording:
+            if not (request.follow and is_recording):
                 return
             await recorded.wait()
 
