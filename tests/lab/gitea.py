@@ -32,6 +32,8 @@ OFFLINE_MODE = true
 DB_TYPE = sqlite3
 [security]
 INSTALL_LOCK = true
+; Each call checks the password, which by default takes a tenth of a second of CPU time.
+PASSWORD_HASH_ALGO = pbkdf2$10$50
 [webhook]
 ALLOWED_HOST_LIST = {subnet}
 [cron.update_checker]
@@ -118,6 +120,6 @@ def _write_files(lab: Lab, directory: Path, addresses: Mapping[str, str]) -> Non
     }
     for name, content in files.items():
         (directory / name).write_bytes(content)
-    upstream.install_from_conda("gitea==1.25.5", directory)
+    shutil.copy(upstream.build("gitea-1.25") / "gitea", directory)
     for path in (directory, *directory.iterdir()):
         shutil.chown(path, "nobody")

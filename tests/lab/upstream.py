@@ -68,6 +68,7 @@ RECIPES: Final = {
     "oauth2-proxy-7.15": Recipe(conda_packages={"oauth2-proxy": "oauth2-proxy==7.15.1"}),
     "docker-cli-28": Recipe(conda_packages={"docker": "docker-cli==28.3.1"}),
     "docker-buildx": Recipe(conda_packages={"docker-buildx": "docker-buildx==0.34.1"}),
+    "gitea-1.25": Recipe(conda_packages={"gitea": "gitea==1.25.5"}),
     "etcd-3.5": Recipe(
         "v3.5.37", {"etcd": "go.etcd.io/etcd/server/v3", "etcdutl": "go.etcd.io/etcd/etcdutl/v3"}
     ),

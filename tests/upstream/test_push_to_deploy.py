@@ -28,19 +28,19 @@ services:
     init: true
     deploy: {replicas: 2}
     depends_on: {migrate: {condition: service_completed_successfully}}
-    healthcheck: {test: [CMD, wget, -qO-, "127.0.0.1:8000"], interval: 2s, start_period: 20s}
+    healthcheck: {test: [CMD, wget, -qO-, "127.0.0.1:8000"], interval: 3s, start_period: 20s}
     x-dray: {ingress: [{host: "${SITE}", port: 8000}]}
   migrate:
     build: app
     command: [python3, /shop.py, migrate]
     depends_on: {db: {condition: service_healthy}}
-    deploy: {placement: {constraints: [node.hostname == host4]}}
+    deploy: {placement: {constraints: [node.hostname == host3]}}
   db:
     build: db  # a preview uses no image that only the nodes have
     secrets: [db_password]
     volumes: ["data:/data"]
-    healthcheck: {test: [CMD, pg_isready, -h, 127.0.0.1, -U, shop], interval: 2s, start_period: 90s}
-    deploy: {placement: {constraints: [node.hostname == host4]}}
+    healthcheck: {test: [CMD, pg_isready, -h, 127.0.0.1, -U, shop], interval: 3s, start_period: 90s}
+    deploy: {placement: {constraints: [node.hostname == host3]}}
 volumes: {data: {}}
 secrets: {db_password: {environment: PASSWORD}}
 """
@@ -93,16 +93,16 @@ def visit(began_s):
 
 while True:
     threading.Thread(target=visit, args=(time.time(),)).start()
-    time.sleep(0.2)
+    time.sleep(0.33)
 """
 
 
 class Team(Cluster):
-    """Three managers, and a worker that has the data and receives visitors and webhooks."""
+    """Three managers; the last has the data, and receives visitors and webhooks."""
 
     def __init__(self, made, gitea, directory):
         super().__init__(made, made.lab.directory)
-        self.gitea, self.entry = gitea, self.lab.host(4)
+        self.gitea, self.entry = gitea, self.lab.host(3)
         self.repository = GitRemote(directory / "shop")
 
     def push(self, release, step="true", branch="main"):
@@ -197,11 +197,11 @@ class Team(Cluster):
 @contextlib.contextmanager
 def start_team(directory):
     """Run the cluster and Gitea."""
-    with Lab.up(4, images=()) as lab, machines(lab) as made:
+    with Lab.up(3, images=()) as lab, machines(lab) as made:
         for host in lab.hosts:
             for archive in images.build_archives():
                 host.load_images(archive)
-        with run_gitea(lab, {"shop.test": lab.host(4).address}) as gitea:
+        with run_gitea(lab, {"shop.test": lab.host(3).address}) as gitea:
             team = Team(made, gitea, directory)
             made.form(3, team.config)
             try:

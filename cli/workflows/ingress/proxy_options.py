@@ -152,7 +152,7 @@ def _parse_header_name(text: str) -> str:
 
 
 async def check_caddy_version(client: Client, settings: IngressSettings) -> None:
-    """Check the running proxies with this image, or all without one: old ones reject all routes.
+    """Check the running proxies, or those with the given image; one too old rejects all routes.
 
     Raises:
         FailedPrecondition: One is too old for the options.

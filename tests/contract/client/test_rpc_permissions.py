@@ -75,7 +75,7 @@ TABLE = {
     "PreviewDrainFiles": OPERATORS,
     "TransferVolume CancelVolumeOperation DismissLostWrites "
     "PromoteReplica ForkVolume SnapshotProject RevertProjectData": WRITERS,
-    "UpdateIngress": WRITERS,
+    "UpdateIngress": "admin admin-key admin-session",  # the others have only the project shop
     "SetSync UpdateSync": "admin deployer tenant",
     "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",
     "StartReboot UpdateReboot "
