@@ -174,7 +174,7 @@ async def check_caddy_version(client: Client, settings: IngressSettings) -> None
         if version is not None and version < required:
             has, needs = (".".join(map(str, numbers)) for numbers in (version, required))
             raise FailedPrecondition(
-                f"{flag} needs Caddy {needs} or later, but {task.image} on {task.node_name} is {has}",
+                f"{flag} needs Caddy {needs} or later, but the proxy on {task.node_name} is {has}",
                 hint=f"repeat the command with `--image {IMAGE}`, or with `{flag} none`",
             )
 
