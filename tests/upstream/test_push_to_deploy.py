@@ -225,15 +225,15 @@ def test_pushes_go_live_or_leave_the_site_up_and_a_branch_gets_a_preview(victim,
     with start_team(tmp_path) as team:
         team.add_sync()
         assert team.read_page() == "first"
-        lost_unix_s = 0.0
+        lost, lost_unix_s = None, 0.0
         with team.visit() as failures:
             commit = team.push("second", "true" if victim == "nobody" else "sleep 10")
             if victim != "nobody":
                 team.wait_for_status(commit, "pending")
-                host = team.find_victim(victim, commit)
-                assert host != team.entry
+                lost = team.find_victim(victim, commit)
+                assert lost.name != team.entry.name
                 lost_unix_s = time.time()
-                host.power_off()
+                lost.power_off()
             assert team.wait_for_status(commit, "success")["target_url"] == "https://shop.test"
             assert team.read_page() == "second"
 
@@ -248,8 +248,11 @@ def test_pushes_go_live_or_leave_the_site_up_and_a_branch_gets_a_preview(victim,
             assert host.endswith("login.preview.test")
             team.wait(lambda: team.read_page(host) == "login", "the preview serves")
             team.gitea.push(team.repository.directory, ":feature/login")
-            team.wait(lambda: len(team.read("sync", "ls")) == 1, "the preview goes")
+            team.wait(lambda: "login" not in team.dray("ls"), "the preview's project goes")
             assert not team.read_page(host)
+            if lost:  # the removal waits for every node, which may have images
+                team.dray("node", "rm", "--force", lost.name)
+            team.wait(lambda: len(team.read("sync", "ls")) == 1, "the preview's sync goes")
             volumes = [volume.name for volume in team.entry.docker.volumes.list()]
             assert not [name for name in volumes if "login" in name]
             assert team.read_page() == "second"
