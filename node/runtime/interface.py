@@ -349,6 +349,8 @@ class LogQuery:
         tail_lines: Only so many of the last existing lines; None: all. Applied before the times.
         last_lines: The reader needs only so many of the last lines within the times, so earlier
             ones may be left out; None: it needs all.
+        find_lines: Returns the indexes of a text's lines that the reader needs, so others may be
+            left out; `last_lines` counts only these. It is called in a thread. None: it needs all.
     """
 
     follow: bool = False
@@ -356,6 +358,7 @@ class LogQuery:
     until_unix_ns: int | None = None
     tail_lines: int | None = None
     last_lines: int | None = None
+    find_lines: Callable[[bytes], list[int]] | None = None
 
 
 @dataclass(frozen=True, slots=True)

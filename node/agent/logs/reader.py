@@ -298,7 +298,8 @@ class LogReader:
     ) -> deque[int]:
         """Return the times of the last selected lines of an existing container."""
         is_filtered = self._pattern or source.span_unix_ns[1]
-        query = times if is_filtered else replace(times, tail_lines=lines)
+        query = replace(times, last_lines=lines) if self._pattern else times
+        query = query if is_filtered else replace(times, tail_lines=lines)
         last: deque[int] = deque(maxlen=lines)
         async with self._open_log(source, query) as chunks:
             async for chunk in chunks:
@@ -370,8 +371,8 @@ class LogReader:
     def _open_container(
         self, source: LogSource, query: ContainerLogs
     ) -> contextlib.AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
-        if self._pattern is not None:  # the engine would count all lines, not the matches
-            query = replace(query, last_lines=None)
+        if self._pattern is not None:
+            query = replace(query, find_lines=self._pattern.find_lines)
             return contextlib.aclosing(self._search_container(source, query, self._pattern))
         if query.last_lines and query.until_unix_ns is None:
             query = replace(query, tail_lines=query.last_lines)

@@ -1,13 +1,14 @@
-"""Reads the files of a `json-file` log, for the lines that the Docker Engine does not send.
+"""Reads the files of a `json-file` log, to search it and for lines that the engine does not send.
 
 A full disk leaves half a record in such a file, and a power cut leaves zeros. The engine stops
 there, or skips an arbitrary number of lines. These functions block; a file that cannot be read
-counts as empty.
+counts as empty, except in a search.
 """
 
 from __future__ import annotations
 
 import contextlib
+import glob
 import itertools
 import json
 import math
@@ -16,11 +17,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import BinaryIO, Final
 
+from dray.errors import FailedPrecondition
 from dray.node.runtime.docker.core.answers import parse_rfc3339_ns
-from dray.node.runtime.interface import LogStream
+from dray.node.runtime.interface import LogQuery, LogStream
 
 BLOCK_BYTES: Final = 256 * 1024  # two records of 16 KiB, even if all their bytes are escaped
 _RECORD_START: Final = b'{"log":"'  # quotes within a record's text are escaped
+_UNREADABLE_MESSAGE: Final = "its log file is damaged, or was rotated during the search"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +47,13 @@ class LogExtent:
 
     end_unix_ns: int = 0
     damage_unix_ns: float = math.inf
+
+
+@dataclass(frozen=True, slots=True)
+class _Block:
+    file: BinaryIO
+    start: int
+    size_bytes: int
 
 
 def scan_log(path: str, since_unix_ns: int, tail: int | None) -> LogExtent:
@@ -85,6 +95,82 @@ def find_start(path: str, until_unix_ns: int, count: int) -> int:
                 if found > count:
                     return record.unix_ns - 1
     return 0
+
+
+def search_records(path: str, query: LogQuery, *, is_tty: bool) -> Iterator[list[LogRecord]]:
+    """Yield batches of the records that a query's `find_lines` selects from an intact log.
+
+    The engine would send every line, which takes several times as long. The first batch is empty;
+    there is none if only the engine can read all of the log. The last block's last record is
+    included, so that a reader knows where to follow from.
+
+    Raises:
+        FailedPrecondition: A file became unreadable, or was truncated meanwhile.
+    """
+    with contextlib.ExitStack() as stack:
+        try:
+            files = _open_files(path, stack)
+            # Others are compressed, or are being renamed.
+            if len(files) != 1 + len(glob.glob(f"{glob.escape(path)}.*")):
+                return
+            blocks = _locate_blocks(files, query)
+        except OSError:
+            return
+        yield []
+        last = blocks[-1] if blocks else None
+        if query.last_lines:  # the newest blocks may be enough, and those without a match are done
+            kept, count = [], 0
+            for block in reversed(blocks):
+                found = len(_search_block(block, query, is_tty=is_tty))
+                if found or block is last:
+                    kept.append(block)
+                if (count := count + found) >= query.last_lines:
+                    break
+                yield []  # so that the search can be cancelled
+            blocks = kept[::-1]
+        for block in blocks:
+            yield _search_block(block, query, is_tty=is_tty, with_last=block is last)
+
+
+def _locate_blocks(files: list[BinaryIO], query: LogQuery) -> list[_Block]:
+    """Return the blocks of whole lines that may be within a query's times, the oldest first."""
+    sizes = [os.fstat(file.fileno()).st_size for file in files]
+    count = _seek_first_record(files, sizes, query.since_unix_ns or 0, None)
+    blocks, late_count = [], 0
+    for file, size_bytes in reversed(list(zip(files, sizes, strict=True))[:count]):
+        while (start := file.tell()) < size_bytes:
+            first = _parse_record(file.readline(BLOCK_BYTES))
+            if first and first.unix_ns > (query.until_unix_ns or math.inf):
+                late_count += 1
+            if late_count > 1:  # stdout and stderr are slightly out of order
+                return blocks
+            file.seek(start + BLOCK_BYTES)
+            file.readline(BLOCK_BYTES)
+            blocks.append(_Block(file, start, min(file.tell(), size_bytes) - start))
+    return blocks
+
+
+def _search_block(
+    block: _Block, query: LogQuery, *, is_tty: bool, with_last: bool = False
+) -> list[LogRecord]:
+    """Return a block's matches within a query's times; only these are parsed one by one."""
+    assert query.find_lines is not None
+    try:
+        data = os.pread(block.file.fileno(), block.size_bytes, block.start)
+        lines = data.split(b"\n")[:-1]  # the engine may be writing the rest
+        fields = json.loads((b"[" + b",".join(lines) + b"]").decode(errors="replace"))
+        texts = [item["log"].removesuffix("\n").replace("\n", " ") for item in fields]
+    except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+        raise FailedPrecondition(_UNREADABLE_MESSAGE) from error
+    if len(data) < block.size_bytes or len(texts) != len(lines):
+        raise FailedPrecondition(_UNREADABLE_MESSAGE)
+    text = "\n".join((*texts, "")).encode(errors="replace")
+    indexes = query.find_lines(text.replace(b"\r\n", b"\n") if is_tty else text)
+    if with_last and lines and len(lines) - 1 not in indexes:
+        indexes.append(len(lines) - 1)
+    since_ns, until_ns = query.since_unix_ns or 0, query.until_unix_ns or math.inf
+    records = (_parse_record(lines[index]) for index in indexes)
+    return [record for record in records if record and since_ns < record.unix_ns <= until_ns]
 
 
 def _read_last_unix_ns(path: str) -> int:

@@ -9,7 +9,7 @@ import json
 import math
 import os
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -29,7 +29,14 @@ from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
 from dray.node.runtime.docker.core.log_rotation import JSON_DRIVER
 from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineStream
-from dray.node.runtime.docker.log_files import LogExtent, find_start, read_records, scan_log
+from dray.node.runtime.docker.log_files import (
+    LogExtent,
+    LogRecord,
+    find_start,
+    read_records,
+    scan_log,
+    search_records,
+)
 from dray.node.runtime.interface import ExecRequest, LogChunk, LogQuery, LogStream
 from dray.node.system.signals import wait_at_most
 from dray.utils.backoff import Backoff
@@ -61,12 +68,18 @@ async def open_logs(
         return
     is_json = inspected.get("HostConfig", {}).get("LogConfig", {}).get("Type") == JSON_DRIVER
     file = inspected.get("LogPath", "") if is_json else ""
-    if file and query.last_lines and query.until_unix_ns is not None:
+    is_tty = inspected["Config"]["Tty"]
+    if file and query.last_lines and query.until_unix_ns is not None and not query.find_lines:
         start_ns = await asyncio.to_thread(find_start, file, query.until_unix_ns, query.last_lines)
         query = replace(query, since_unix_ns=max(query.since_unix_ns or 0, start_ns) or None)
     extent = LogExtent()
     if file and not query.follow:
         extent = await asyncio.to_thread(scan_log, file, query.since_unix_ns or 0, query.tail_lines)
+        if query.find_lines and query.tail_lines is None and extent.damage_unix_ns == math.inf:
+            batches = search_records(file, query, is_tty=is_tty)
+            if await asyncio.to_thread(next, batches, None) is not None:
+                yield _split_batches(batches, is_tty=is_tty)
+                return
     path = f"/containers/{container_id}/logs"
     async with client.stream("GET", path, query=_build_log_params(query)) as stream:
         if stream.status in (404, 409):  # 409: it is being removed
@@ -74,7 +87,6 @@ async def open_logs(
         elif stream.status >= 400:
             raise await _read_log_error(stream)
         else:
-            is_tty = inspected["Config"]["Tty"]
             lines = read_tty_log(stream) if is_tty else read_multiplexed_log(stream)
             if file:
                 lines = _complete_from_file(lines, query, file, extent, is_tty=is_tty)
@@ -110,9 +122,23 @@ async def _complete_from_file(
         for record in batch:
             parts_to_skip -= record.unix_ns == at_ns
             if record.unix_ns > at_ns or (record.unix_ns == at_ns and parts_to_skip < 0):
-                data = _remove_carriage_return(record.data) if is_tty else record.data
-                for chunk in _split_line(record.stream, record.unix_ns, data):
-                    yield replace(chunk, follows_damage=True) if record.follows_damage else chunk
+                for chunk in _split_record(record, is_tty=is_tty):
+                    yield chunk
+
+
+async def _split_batches(
+    batches: Iterator[list[LogRecord]], *, is_tty: bool
+) -> AsyncIterator[LogChunk]:
+    while (batch := await asyncio.to_thread(next, batches, None)) is not None:
+        for record in batch:
+            for chunk in _split_record(record, is_tty=is_tty):
+                yield chunk
+
+
+def _split_record(record: LogRecord, *, is_tty: bool) -> Iterator[LogChunk]:
+    data = _remove_carriage_return(record.data) if is_tty else record.data
+    for chunk in _split_line(record.stream, record.unix_ns, data):
+        yield replace(chunk, follows_damage=True) if record.follows_damage else chunk
 
 
 async def _empty_log() -> AsyncIterator[LogChunk]:

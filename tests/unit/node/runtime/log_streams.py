@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 
@@ -49,6 +50,12 @@ def format_time(number: int) -> str:
 def frames(*numbers: int, text: str = "{}\n") -> bytes:
     """Return numbered lines as the engine sends them."""
     return b"".join(frame(1, f"{format_time(n)} {text.format(n)}".encode()) for n in numbers)
+
+
+def records(*numbers: int, text: str = "{}\n") -> bytes:
+    """Return numbered lines as a file has them."""
+    fields = ({"log": text.format(n), "stream": "stdout", "time": format_time(n)} for n in numbers)
+    return "".join(json.dumps(item, separators=(",", ":")) + "\n" for item in fields).encode()
 
 
 class Engine:

@@ -3,22 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from pathlib import Path
 
 import pytest
 
 from dray.errors import PeerMisbehaved
 from dray.node.runtime.docker import log_files
-from tests.unit.node.runtime.log_streams import NS, Engine, format_time, frame, frames
+from tests.unit.node.runtime.log_streams import NS, Engine, frame, frames, records
 
 ERROR_FRAME = frame(3, b"Error grabbing logs: invalid character")
-
-
-def records(*numbers: int, text: str = "{}\n") -> bytes:
-    """Return numbered lines as a file has them."""
-    fields = ({"log": text.format(n), "stream": "stdout", "time": format_time(n)} for n in numbers)
-    return "".join(json.dumps(item, separators=(",", ":")) + "\n" for item in fields).encode()
 
 
 @pytest.fixture
