@@ -13,7 +13,8 @@ from dray.cli.dashboard.page_loaders import PageDataSources, fetch_metrics
 from dray.cli.web.panel_values import Values
 from dray.cli.web.parameters import Selection
 from dray.cli.web.rendering import build_url
-from dray.views import Mark, MetricSeries
+from dray.errors import NotFound
+from dray.views import GetMetricsResponse, Mark, MetricSeries
 
 MARK_RANGE_S: Final = 900  # before and after a mark, in its link to events
 
@@ -21,7 +22,10 @@ MARK_RANGE_S: Final = 900  # before and after a mark, in its link to events
 async def load_graphs(sources: PageDataSources, selection: Selection) -> Values:
     """Return the graphs with every text, so that figures read as they do in the command."""
     location, now_s = selection.locate(PageKind.GRAPHS), sources.clock.unix_s()
-    reply = await fetch_metrics(sources.client, location, selection.get_range(now_s), now_s)
+    try:
+        reply = await fetch_metrics(sources.client, location, selection.get_range(now_s), now_s)
+    except NotFound:  # the page says so; an earlier range may have the history of a removed one
+        reply = GetMetricsResponse()
     data = {
         "start": reply.start_unix_s,
         "step": reply.step_s,

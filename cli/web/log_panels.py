@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dray.cli.base.arguments import format_time_ns
@@ -11,12 +12,17 @@ from dray.cli.dashboard.page_loaders import PageDataSources, build_log_page
 from dray.cli.views.log_lines import LogLineDecoder
 from dray.cli.web.panel_values import Values, get_objects
 from dray.cli.web.parameters import Selection
-from dray.views import LogLine, LogQuery
+from dray.client import Client
+from dray.errors import Unimplemented
+from dray.views import LogLine, LogNotice, LogQuery, StreamLogsResponse
 
 LOG_LINES_MAX: Final = 200  # of one page; every node sends up to as many for each poll
 LOG_LINE_LENGTH_MAX: Final = 4_000  # characters
 NOTICES_MAX: Final = 10
 _CONTEXT_LENGTH: Final = 200  # characters before a long line's first match
+_NO_PAGES_NOTICE: Final = LogNotice(
+    message="Only the newest lines can be shown until the leader is upgraded."
+)
 
 
 class ShownLine(NamedTuple):
@@ -57,8 +63,7 @@ async def load_lines(sources: PageDataSources, selection: Selection) -> Values:
         page=page,
         with_matches=True,
     )
-    async with aclosing(sources.client.stream_logs(query)) as stream:
-        replies = [reply async for reply in stream]
+    replies = await _fetch_page(sources.client, query)
     decoder = LogLineDecoder()
     lines = [
         ShownLine(line, format_time_ns(line.unix_ns), [*_truncate(decoder.split_at_matches(line))])
@@ -76,6 +81,20 @@ async def load_lines(sources: PageDataSources, selection: Selection) -> Values:
         "older": format_time_ns(older_ns) if older_ns else "",
         "newer": format_time_ns(newer_ns) if newer_ns else "",
     }
+
+
+async def _fetch_page(client: Client, query: LogQuery) -> list[StreamLogsResponse]:
+    """Return a page's responses. A leader that is not upgraded yet has only the newest page."""
+    try:
+        async with aclosing(client.stream_logs(query)) as stream:
+            return [reply async for reply in stream]
+    except Unimplemented:
+        if query.page is None or query.page.at_unix_ns or query.search:
+            raise
+    replies = await _fetch_page(client, replace(query, page=None, tail=LOG_LINES_MAX))
+    lines = tuple(line for reply in replies for line in reply.lines)[-LOG_LINES_MAX:]
+    notices = (_NO_PAGES_NOTICE, *(notice for reply in replies for notice in reply.notices))
+    return [StreamLogsResponse(lines=lines, notices=notices)]
 
 
 def _truncate(pieces: list[str]) -> Iterator[str]:

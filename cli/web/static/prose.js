@@ -2,7 +2,7 @@
 // inside a word. It watches the document, so panels, dialogs and errors need not ask for it.
 
 // Programs' output and users' values stay as they are.
-const VERBATIM = ".text, .word, .tick, del, ins, option, textarea, svg, #terminal";
+const VERBATIM = ".text, .verbatim, .word, .tick, del, ins, option, textarea, svg, #terminal";
 const COMMANDS = "code, td.fix";
 
 function create(tag, className, ...children) {

@@ -9,9 +9,9 @@ from playwright.sync_api import expect
 
 from dray.model import Fault, FaultKind
 from dray.response_warnings import report_warnings
-from dray.views import CheckDrainResponse, ListRisksResponse, ObjectChange, Risk
+from dray.views import CheckDrainResponse, ListRisksResponse, LogNotice, ObjectChange, Risk
 from tests.support.tui.fake_cluster import HEADER, NOW_S, a_screen_node, shop
-from tests.support.tui.paged_logs import number_lines
+from tests.support.tui.paged_logs import answer_query, number_lines
 from tests.unit.cli.web.fake_dashboard import WEB, Dashboard, respond_with
 from tests.upstream.web.browser import (
     SCREENSHOTS,
@@ -93,6 +93,34 @@ def test_a_project_is_chosen_by_keyboard_and_a_phone_shows_the_newest_line():
         page.screenshot(path=SCREENSHOTS / "logs-phone.png")
         page.keyboard.press("Tab")
         expect(page.get_by_label("Service")).to_be_focused()
+
+
+def test_the_open_logs_of_a_crash_loop_show_all_kept_lines_or_a_notice():
+    """Each container writes one line and exits; then a node is silent for a while."""
+    dashboard, first = Dashboard(), number_lines(1, START_S)[0]
+    kept, notices = [], []
+
+    async def stream_logs(query):
+        yield replace(answer_query(query, [] if notices else kept), notices=tuple(notices))
+
+    def crash():
+        number = len(kept) + 1
+        text, unix_ns = b"crash %d" % number, first.unix_ns + number
+        kept.append(replace(first, attempt=number, unix_ns=unix_ns, line=text))
+
+    dashboard.client.stream_logs = stream_logs
+    crash()
+    with open_example(dashboard) as page:
+        visit(page, f"/logs?{WEB}")
+        crash()
+        expect(page.locator(".log span")).to_have_text(["crash 1", "crash 2"])
+        notices.append(LogNotice(message="n2 does not respond"))
+        expect(page.locator("#logs .notice")).to_have_text("n2 does not respond")
+        expect(page.locator("#logs .empty")).to_have_text("No lines were received.")
+        crash()
+        notices.clear()
+        expect(page.locator(".log span")).to_have_text(["crash 1", "crash 2", "crash 3"])
+        expect(page.locator("#logs .notice")).to_have_count(0)
 
 
 def warn_before(call, *warnings):

@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from dray.cli.web.serving import follow_until_refused
-from dray.errors import PermissionDenied
+from dray.errors import NotFound, PermissionDenied
 from dray.model import Event, EventKind, EventLevel, IngressRoute, ServiceKey
 from dray.response_warnings import report_warnings
 from dray.views import (
@@ -129,6 +129,7 @@ def test_a_finished_run_leads_to_its_job_and_an_unknown_subject_is_named():
     dashboard = Dashboard()
     event = Event(1, NOW_S, EventKind.TASK, EventLevel.INFO, "shop/backup-run-7.1", "it completed")
     dashboard.client.list_events = respond_with(ListEventsResponse(HEADER, (event,)))
+    dashboard.client.get_metrics = respond_with(NotFound("there is no such subject"))
     with open_example(dashboard) as page:
         visit(page, "/events")
         page.get_by_role("link", name=event.subject).click()
@@ -143,10 +144,28 @@ def test_a_finished_run_leads_to_its_job_and_an_unknown_subject_is_named():
         ):
             visit(page, path)
             expect(page.locator("#subject")).to_contain_text(f"There is no {name}")
-            expect(page.locator("main")).to_be_visible(visible=has_page)
+            assert bool(page.locator("main .panel:not(#graphs):visible").count()) == has_page, path
             expect(page.locator(".error:visible, [data-action=backup]:visible")).to_have_count(0)
         visit(page, "/projects?project=typo")
         page.screenshot(path=SCREENSHOTS / "unknown-project.png")
+
+
+def test_the_graphs_of_a_removed_subject_stay():
+    """Also if the first range has nothing of it."""
+    dashboard = Dashboard()
+    get_metrics, refuse = dashboard.client.get_metrics, respond_with(NotFound("it is gone"))
+    dashboard.client.explain_service = dashboard.client.get_service = refuse
+    with open_example(dashboard) as page:
+        for path in ("/node?node=old", "/service?project=shop&service=old"):
+            dashboard.client.get_metrics = refuse
+            visit(page, path)
+            expect(page.locator("#board")).to_contain_text("Nothing was recorded in this range")
+            dashboard.client.get_metrics = lambda *_, **query: get_metrics("shop", "web", **query)
+            page.locator("#range .group a").first.click()
+            expect(page.locator("#subject")).to_contain_text("There is no")
+            expect(page.locator("#board figure").first).to_be_visible()
+            expect(page.locator("main .panel:not(#graphs):visible")).to_have_count(0)
+        page.screenshot(path=SCREENSHOTS / "removed-service.png")
 
 
 def test_the_only_manager_is_named_and_down_until_it_responds_again():
@@ -186,8 +205,8 @@ def test_a_slow_permission_check_and_a_removed_user_are_reported(monkeypatch):
 
 
 def test_a_long_changed_value_opens_in_a_diff_and_in_a_dialog():
-    """At first only the part that differs is shown."""
-    dashboard, start = Dashboard(), "first-word <b> " + "--flag " * 30
+    """At first only the part that differs is shown. Its backticks are no markup."""
+    dashboard, start = Dashboard(), "first-word <b> `date` " + "--flag " * 30
     dashboard.client.change = lambda: SpecChange("command", f"{start}old", f"{start}new")
     with open_example(dashboard) as page:
         visit(page, f"/service?{WEB}&revision=3")
@@ -201,6 +220,7 @@ def test_a_long_changed_value_opens_in_a_diff_and_in_a_dialog():
             expect(place.get_by_text(f"{start}new")).to_be_hidden()
             place.locator("summary").click()
             expect(place.get_by_text(f"{start}new")).to_be_visible()
+            assert f"{start}new" in place.inner_text()
             page.screenshot(path=SCREENSHOTS / f"long-value-{name}.png")
 
 

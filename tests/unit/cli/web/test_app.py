@@ -10,7 +10,7 @@ from html import unescape
 import pytest
 
 from dray.cli.web.panels import LOADER_BY_PANEL
-from dray.errors import FailedPrecondition, PermissionDenied, Unavailable
+from dray.errors import FailedPrecondition, PermissionDenied, Unavailable, Unimplemented
 from dray.model import Dependency
 from dray.views import (
     Backup,
@@ -74,6 +74,26 @@ async def test_the_logs_page_applies_the_search_and_previous_parameters():
     assert "panic" in (await dashboard.load(f"/logs?{WEB}&previous=1"))["logs"]
     assert "<mark>5120" in (await dashboard.load(f"/logs?{WEB}&search=5.20&pattern=1"))["logs"]
     assert (await dashboard.request("GET", f"/api/panels/logs?{WEB}&at=noon")).status == 400
+
+
+async def test_a_leader_without_pages_still_gives_the_newest_log_lines():
+    """A search or a time is refused, since its lines would be wrong."""
+    dashboard = Dashboard()
+    stream_logs = dashboard.client.stream_logs
+
+    async def refuse_pages(query):
+        if query.page or query.search:
+            raise Unimplemented("the leader cannot page through logs")
+        async for reply in stream_logs(query):
+            yield reply
+
+    dashboard.client.stream_logs = refuse_pages
+    shown = (await dashboard.load(f"/logs?{WEB}"))["logs"]
+    assert "/basket" in shown
+    assert "until the leader is upgraded" in shown
+    for query in ("search=basket", "at=1700000000"):
+        reply = await dashboard.request("GET", f"/api/panels/logs?{WEB}&{query}")
+        assert "cannot page" in reply.text
 
 
 async def test_without_the_token_the_api_returns_401_and_pages_have_no_cluster_data():
