@@ -20,7 +20,9 @@ from dray.errors import UsageError
 from dray.utils.terminal_text import escape_line
 
 if TYPE_CHECKING:
+    from dray.client import Client
     from dray.model import Event
+    from dray.views import ListEventsResponse
 
 
 EXAMPLES = {
@@ -74,6 +76,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.cli.views.lists import EventsView
+    from dray.cli.workflows.services.selection import warn_of_unknown_project
     from dray.model import EventLevel
 
     if not 1 <= args.tail <= TAIL_EVENTS_MAX:
@@ -88,8 +91,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         project, args.service = name.project, name.service
     else:
         project = select_listed_project(args, context)
-    reply = context.call(
-        lambda client: client.list_events(
+
+    async def fetch(client: Client) -> ListEventsResponse:
+        reply = await client.list_events(
             project=project,
             service=args.service,
             node=args.node,
@@ -98,7 +102,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             until_unix_s=args.until,
             items_max=args.tail,
         )
-    )
+        if not reply.events:
+            await warn_of_unknown_project(client, context, project)
+        return reply
+
+    reply = context.call(fetch)
     events = tuple(reversed(reply.events))
     context.print_result(EventsView(events, context.unix_s(), shows_times=args.until is not None))
     if not is_followed:

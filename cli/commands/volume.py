@@ -235,6 +235,7 @@ async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.backups import list_protection_warnings
     from dray.cli.views.storage import VolumesView
     from dray.cli.views.volume_replicas import UNKNOWN_AGES_WARNING
+    from dray.cli.workflows.services.selection import warn_of_unknown_project
     from dray.cli.workflows.storage.inventory import (
         fetch_inventory,
         fetch_protected_volumes,
@@ -249,18 +250,20 @@ async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
         )
         protected = await fetch_protected_volumes(client, project)
         replicated, is_observed = await fetch_replicated_volumes(client, project)
-    storage = inventory.storage_by_node
-    replicated = [volume for volume in replicated if not args.nodes or volume.node in storage]
-    protected = [volume for volume in protected if not args.nodes or volume.node in storage]
-    volumes = list_node_volumes(
-        storage,
-        project,
-        is_all=args.all,
-        with_directories=True,
-        protected=protected,
-        replicated=replicated,
-        is_observed=is_observed,
-    )
+        storage = inventory.storage_by_node
+        replicated = [volume for volume in replicated if not args.nodes or volume.node in storage]
+        protected = [volume for volume in protected if not args.nodes or volume.node in storage]
+        volumes = list_node_volumes(
+            storage,
+            project,
+            is_all=args.all,
+            with_directories=True,
+            protected=protected,
+            replicated=replicated,
+            is_observed=is_observed,
+        )
+        if not volumes:
+            await warn_of_unknown_project(client, context, project)
     if replicated and not is_observed:
         context.warn(UNKNOWN_AGES_WARNING)
     context.print_result(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from dray.errors import NotFound
+from dray.errors import DrayError, NotFound
 lazy from dray.cli.workflows.compose.deployed_comparison import read_selection
 
 if TYPE_CHECKING:
@@ -38,6 +38,16 @@ async def fetch_selected(
         return services
     active = set(file.services)
     return {n: item for n, item in services.items() if n in active or item.record.spec.dray.run}
+
+
+async def warn_of_unknown_project(client: Client, context: Context, project: str) -> None:
+    """Explain an empty list of events or volumes. It is no error, since both outlive a project."""
+    if project:
+        try:
+            await client.get_project(project, with_environment=False)
+        except DrayError as error:  # the list itself has succeeded
+            if isinstance(error, NotFound):
+                context.warn(f"warning: {error.message}; see `dray ls`")
 
 
 def select_services(

@@ -213,7 +213,9 @@ def _subject_filter(
 ) -> Callable[[str], bool] | None:
     """Return a predicate for the requested event subjects; None: all."""
     if request.node:
-        name = find_node(state.snapshot, request.node).name
+        name, events = request.node, events_newest_first(state.snapshot.events)
+        if all(event.subject != f"node {name}" for event in events):  # they outlive their node
+            name = find_node(state.snapshot, name).name
         return lambda subject: subject == f"node {name}"
     if request.service and not request.project:
         raise InvalidRequest("a service needs its project", context={"field": "project"})

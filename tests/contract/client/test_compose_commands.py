@@ -313,6 +313,17 @@ async def test_events_takes_f_as_a_file_or_as_follow(
         assert followed == ["", "shop"]
 
 
+async def test_an_empty_list_of_events_or_volumes_says_that_its_project_is_unknown() -> None:
+    """It is no failure: scripts list both before `up` and after `down`."""
+    async with cluster() as made, made.client() as client:
+        await client.apply_project(project_of(a_service("web")))
+        for words in (("events", "--warnings"), ("volume", "ls")):
+            for project in ("shop", "typo"):
+                status, out, err = await run_command(made, *words, "-p", project)
+                assert (status, "warning" in out) == (0, False)
+                assert err.count("warning: there is no project") == (project == "typo"), words
+
+
 async def test_following_prints_only_new_matching_events() -> None:
     """Those of before are no news, and others' neither."""
     old, other, new = (

@@ -578,6 +578,10 @@ async def test_events_are_listed_newest_first_and_filtered_by_subject_kind_level
         for since_s, count in ((5.0, 1), (11.0, 0)):
             reply = await client.list_events(since_unix_s=since_s, until_unix_s=11.5)
             assert len(reply.header.warnings) == count  # that earlier events are gone
+        await made.write(events(replace(told[0], sequence=4, subject="node removed")))
+        assert await numbers(node="removed") == [4]
+        with pytest.raises(NotFound):
+            await numbers(node="typo")
 
 
 async def test_a_client_that_expects_another_cluster_id_is_refused() -> None:
