@@ -34,9 +34,9 @@ class SpecChange:
     Attributes:
         path: Path of the field in the words of the Compose file: "deploy.replicas",
             "environment.TOKEN".
-        before: The field's old value, as YAML, at most 1,024 characters; empty: it was not set. It
-            has confidential values only for `with_values`, and never the content of a Compose
-            secret.
+        before: The field's old value, as YAML; empty: it was not set. It is shortened only if a
+            write's values exceed 262,144 characters. It has confidential values only for
+            `with_values`, and never the content of a Compose secret.
         after: The field's new value, in the same form as `before`.
         replaces_tasks: The difference replaces running tasks.
         masked_before: `before` without confidential values, whoever asks; empty: neither value has

@@ -2227,8 +2227,9 @@ class SpecChange(_message.Message):
     path: _builtins.str
     """Path of the field in the words of the Compose file: "deploy.replicas", "environment.TOKEN"."""
     before: _builtins.str
-    """The field's old value, as YAML, at most 1,024 characters; empty: it was not set. It has
-    confidential values only for `with_values`, and never the content of a Compose secret.
+    """The field's old value, as YAML; empty: it was not set. It is shortened only if a write's values
+    exceed 262,144 characters. It has confidential values only for `with_values`, and never the
+    content of a Compose secret.
     """
     after: _builtins.str
     """The field's new value, in the same form as `before`."""
