@@ -136,7 +136,8 @@ def _locate_blocks(files: list[BinaryIO], query: LogQuery) -> list[_Block]:
     """Return the blocks of whole lines that may be within a query's times, the oldest first."""
     sizes = [os.fstat(file.fileno()).st_size for file in files]
     count = _seek_first_record(files, sizes, query.since_unix_ns or 0, None)
-    blocks, late_count = [], 0
+    blocks: list[_Block] = []
+    late_count = 0
     for file, size_bytes in reversed(list(zip(files, sizes, strict=True))[:count]):
         while (start := file.tell()) < size_bytes:
             first = _parse_record(file.readline(BLOCK_BYTES))
