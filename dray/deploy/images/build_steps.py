@@ -9,6 +9,7 @@ from typing import Any
 from dray.cluster.builds import BuildStep, BuildVariable
 from dray.compose import Build, Loaded
 from dray.deploy.images.build_variables import NODE_VARIABLE_PATTERN, pass_arguments, pass_secrets
+from dray.utils.secret_text import list_secret_values
 
 
 def describe_build_step(loaded: Loaded, build: Build) -> BuildStep:
@@ -26,7 +27,7 @@ def describe_build_step(loaded: Loaded, build: Build) -> BuildStep:
         for name, definition in used.items()
     }
     services: Any = loaded.config["services"]
-    variables = sorted((arguments | secrets).items())
+    variables = sorted((arguments | secrets | _list_decrypted(loaded, resolved)).items())
     return BuildStep(
         build.service,
         build.image,
@@ -35,3 +36,16 @@ def describe_build_step(loaded: Loaded, build: Build) -> BuildStep:
         tuple(BuildVariable(name, os.fsencode(value)) for name, value in variables),
         services[build.service].get("platform") or "",
     )
+
+
+def _list_decrypted(loaded: Loaded, build: Build) -> dict[str, str]:
+    """Return the values in a build that may come from an encrypted env file, as variables.
+
+    BuildKit prints them with each step, and a node hides the value of every variable in the log.
+    """
+    if not loaded.has_encrypted_variables:
+        return {}
+    options: Any = build.options
+    printed = "\n".join(filter(None, (options.get("dockerfile_inline"), *options["args"].values())))
+    values = (value for value in list_secret_values(loaded.variables.values()) if value in printed)
+    return {f"DRAY_BUILD_HIDDEN_{index}": value for index, value in enumerate(values)}

@@ -42,6 +42,7 @@ from dray.node.runtime.interface import Runtime
 from dray.views import ImageLookup
 
 TEMPORARY_TAG: Final = f"{PROJECT_IMAGE_HOST}/build:unfinished"
+_SECRET_CHARACTERS_MAX: Final = 65_536  # of a file, that the log hides
 
 
 async def remove_temporary_tag(runtime: Runtime) -> None:
@@ -107,7 +108,8 @@ class Builder:
                 f"the build of {step.service} needs buildx, which {docker.settings.name} lacks",
                 hint=docker.buildx_remedy,
             )
-        output = BuildOutputFilter(command, variables, variables.values())
+        from_files = await asyncio.to_thread(self._read_secret_files, step, build)
+        output = BuildOutputFilter(command, variables, (*variables.values(), *from_files))
 
         async def forward(lines: bytes) -> None:
             text = output.clean(lines).replace(f"{self._paths.directory}/", "")
@@ -120,6 +122,15 @@ class Builder:
                 hint="" if docker.has_buildkit else self._describe_buildx_remedy(),
             )
         await self._report(BuildReport(image=await self._name_image(step, platform)))
+
+    def _read_secret_files(self, step: BuildStep, build: Build) -> list[str]:
+        """Return the texts of a build's secrets that are files; blocks."""
+        texts = []
+        for source in self._paths.locate_secrets(step, build).values():
+            if os.path.isfile(path := source.get("file", "")):  # Docker reports a missing one
+                with open(path, encoding="utf-8", errors="replace") as file:
+                    texts.append(file.read(_SECRET_CHARACTERS_MAX))
+        return texts
 
     def _choose_platform(self, step: BuildStep, build: Build) -> str:
         """Return the one platform to build for; empty: the node's own."""

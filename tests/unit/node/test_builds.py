@@ -97,6 +97,15 @@ async def test_a_build_sets_only_a_name_by_content_and_shows_no_secret(
     assert not await list_leftovers(tmp_path)
 
 
+async def test_the_log_hides_a_secret_from_a_file(runtime, tmp_path):
+    """The target stands for a step that prints it."""
+    definitions, mounts = {"key": {"file": f"{ROOT}/key"}}, [{"source": "key"}]
+    step = make_step("web", definitions=definitions, secrets=mounts, target="hunter2")
+    relay = BuildRelay(pack({**FILES, "key": "hunter2\n"}))
+    await make_queue(runtime, tmp_path).serve(relay, make_order(step))
+    assert "--target (hidden)" in relay.output
+
+
 @pytest.mark.parametrize(
     "options",
     [
