@@ -61,6 +61,7 @@ _SETTINGS: Final = {
     "maintenance.auto": "false",
     "pack.threads": "1",
 }
+_TOO_FULL_MESSAGE: Final = "the leader's disk is too full to fetch the commit"
 _CA_HINT: Final = "if the server has a private CA, pass it with --git-ca"
 _HINT_BY_ERROR: Final = {
     "server certificate verification failed": _CA_HINT,  # GnuTLS
@@ -203,13 +204,7 @@ class Repository:
         return old.encode() in self._run("rev-list", new).split()
 
     def _fetch(self, head: str, depth: int, refspecs: Sequence[str] = ()) -> None:
-        spare_bytes = (
-            shutil.disk_usage(self._environment["HOME"]).free - self._limits.free_bytes_min
-        )
-        too_full = Unavailable("the leader's disk is too full to fetch the commit")
-        if spare_bytes <= 0:
-            raise too_full
-        bytes_max = min(spare_bytes, self._limits.pack_bytes_max)
+        bytes_max = min(self._measure_spare_bytes(), self._limits.pack_bytes_max)
         object_format = "sha1" if len(head) == 40 else "sha256"
         self._run("init", "--quiet", "--bare", "--template=", f"--object-format={object_format}")
         options = ("--quiet", "--no-tags", "--no-recurse-submodules", f"--depth={depth}")
@@ -226,12 +221,19 @@ class Repository:
             packs = Path(self._environment["GIT_DIR"], "objects", "pack").glob("*")
             if any(pack.stat().st_size >= bytes_max for pack in packs):
                 if bytes_max < self._limits.pack_bytes_max:
-                    raise too_full from None
+                    raise Unavailable(_TOO_FULL_MESSAGE) from None
                 raise ResourceExhausted(
                     f"the commit's files exceed {self._limits.pack_bytes_max:,} bytes",
                     hint="keep the Compose files in a smaller repository or branch",
                 ) from None
             raise
+
+    def _measure_spare_bytes(self) -> int:
+        """Return how much a fetch may write; raise Unavailable if that is nothing."""
+        free_bytes = shutil.disk_usage(self._environment["HOME"]).free
+        if free_bytes <= self._limits.free_bytes_min:
+            raise Unavailable(_TOO_FULL_MESSAGE)
+        return free_bytes - self._limits.free_bytes_min
 
     def _run(
         self, command: str, *arguments: str, stdin: bytes = b"", bytes_max: int = _OUTPUT_BYTES_MAX
@@ -249,7 +251,7 @@ class Repository:
             open_memory_file() as output,
             open_memory_file() as errors,
         ):
-            status = self._run_process_group(argv, source, output, errors)
+            status = self._run_process_group(argv, source, output, errors, is_fetch=is_fetch)
             output.seek(0)
             errors.seek(0)
             if not status:
@@ -267,7 +269,13 @@ class Repository:
         raise Unavailable(f"git {command} failed: {reason}", hint=hint)
 
     def _run_process_group(
-        self, argv: Sequence[str], source: IO[bytes], output: IO[bytes], errors: IO[bytes]
+        self,
+        argv: Sequence[str],
+        source: IO[bytes],
+        output: IO[bytes],
+        errors: IO[bytes],
+        *,
+        is_fetch: bool,
     ) -> int:
         with start_program(
             wrap_as_helper(argv),
@@ -278,10 +286,15 @@ class Repository:
             cwd=self._environment["HOME"],
             start_new_session=True,
         ) as process:
-            while not self._cancelled.is_set():
-                if wait_for_exit(process, _CANCEL_POLL_INTERVAL_S):
-                    return process.returncode
-            os.killpg(process.pid, signal.SIGKILL)
+            try:
+                while not self._cancelled.is_set():
+                    if is_fetch:  # other syncs fetch into the same space
+                        self._measure_spare_bytes()
+                    if wait_for_exit(process, _CANCEL_POLL_INTERVAL_S):
+                        return process.returncode
+            finally:
+                if process.returncode is None:
+                    os.killpg(process.pid, signal.SIGKILL)
         raise Unavailable("the sync was stopped")
 
 

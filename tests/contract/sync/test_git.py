@@ -2,6 +2,7 @@
 
 import random
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -36,6 +37,15 @@ def test_a_fetch_fails_on_an_oversized_pack_low_disk_space_or_a_timeout(
         fetch(tmp_path, remote.directory, free_bytes_min=2**62)
     with pytest.raises(Unavailable, match="timed out"):
         fetch(tmp_path, hanging_url, timeout_s=0.2)
+
+
+def test_a_fetch_stops_when_others_fill_the_disk(remote, tmp_path, monkeypatch):
+    """One push starts every sync of a repository, and etcd may share the disk."""
+    remote.commit({"a": "b"})
+    readings = iter([10**10])
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=next(readings, 0)))
+    with pytest.raises(Unavailable, match="disk"):
+        fetch(tmp_path, remote.directory)
 
 
 def test_an_https_fetch_verifies_tls_follows_no_redirect_and_masks_the_password(
