@@ -30,7 +30,7 @@ class CommitBuild:
     Attributes:
         may_pull: The files allow the image to come from a registry instead.
         platforms: Those that the files ask for; empty: the nodes decide.
-        is_refreshed: The files ask for the newest base images, or for no cache.
+        is_refreshed: It or a base has a remote context, or asks for new base images or no cache.
         bases: The services that it builds on, directly or not.
         entries: The files that it reads.
         digest: Of its step and files, and of those of its bases. It depends on secrets.

@@ -22,6 +22,7 @@ from dray.scheduler.features.sync.builds import BuildFailed, CommitImages
 from dray.scheduler.features.sync.core.builds import (
     cancel_build,
     describe_failed_build,
+    has_manual_changes,
     list_awaited_images,
 )
 from dray.scheduler.features.sync.core.drift import record_rollback
@@ -242,11 +243,17 @@ class SyncWorker:
         return CommitImages(context.api, sync, commit, context.fence, context.limits)
 
     async def _has_lost_images(self, sync: SyncRecord, head: str) -> bool:
-        """Return whether a service of the deployed commit waits for an image that no node has."""
+        """Return whether a service of the deployed commit waits for an image that no node has.
+
+        A new image is a release of all files, so after a change by hand only a user asks for it.
+        """
         if not sync.images or head in sync.rolled_back_commits:
             return False
-        awaited = list_awaited_images(self._context.api.app.states.current(), sync)
-        return bool(awaited and await self._open_images(sync, head).list_lost(awaited))
+        state = self._context.api.app.states.current()
+        awaited = list_awaited_images(state, sync)
+        if not (awaited and await self._open_images(sync, head).list_lost(awaited)):
+            return False
+        return not await asyncio.to_thread(has_manual_changes, state.snapshot, sync)
 
     async def _run_until_superseded[T](
         self, sync: SyncRecord, commit: str, work: Coroutine[Any, Any, T]

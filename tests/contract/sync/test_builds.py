@@ -140,6 +140,9 @@ async def test_a_failed_build_changes_nothing_and_is_repeated_only_on_request(re
         assert (await rig.client.get_build_log("shop", log.cursor)).text == ""
         nodes.errors.clear()
         assert (await rig.run()).state is SyncState.SYNCED
+        await rig.client.set_sync("shop", replace(sync.spec, interval_s=60.0), replace=True)
+        await rig.wait()
+        assert "built web" in (await rig.client.get_build_log("shop")).text
         await rig.client.remove_sync("shop")
         assert (await rig.made.writer.get(build_log_key("shop"))).item is None
 
@@ -192,6 +195,26 @@ async def test_a_deployed_image_is_built_again_only_if_all_nodes_lack_it(remote)
         assert nodes.take_built() == []
         nodes.is_silent = False
         await rig.run()
+        assert nodes.take_built() == ["web"]
+
+
+async def test_a_lost_image_undoes_no_change_by_hand(remote):
+    """Its release would apply all files. No commit has an orphan's image, so that is left too."""
+    services = {"web": {"build": "web"}, "old": {"build": "web"}}
+    async with build_rig(remote) as (rig, nodes):
+        await rig.add(WEB | {"compose.yaml": json.dumps({"services": services})})
+        await rig.push({"compose.yaml": "services: {web: {build: web}}"})
+        nodes.images.remove(rig.images["old"])
+        worker, sync = SyncWorker(rig.context, "shop", None), rig.snapshot.syncs["shop"]
+        assert not await worker._has_lost_images(sync, sync.head_commit)
+        nodes.images.clear()
+        assert await worker._has_lost_images(sync, sync.head_commit)
+        reply = await rig.client.scale_services("shop", {"web": 3})
+        await rig.made.first.mirror.wait_revision(reply.revision)
+        nodes.take_built()
+        await rig.run()
+        assert nodes.take_built() == []
+        await rig.run(force=True)
         assert nodes.take_built() == ["web"]
 
 

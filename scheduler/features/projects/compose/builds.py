@@ -8,16 +8,19 @@ import posixpath
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from dray.cluster.builds import BuildStep
 from dray.cluster.commit_builds import DIRECTORY_MODE, SUBMODULE_MODE, CommitBuild, TreeEntry
 from dray.compose import Build, Loaded
+from dray.deploy.images.build_command import is_remote_context
 from dray.deploy.images.build_graph import link_builds, order_builds_by_dependency
 from dray.deploy.images.build_steps import describe_build_step
 from dray.errors import FailedPrecondition
 from dray.scheduler.features.projects.compose.bundle import ROOT, BundleFiles
 from dray.utils.ignore_patterns import matches_patterns, parse_ignore_file
+
+_UNREAD: Final = "\0"  # stands for the text of a Dockerfile that the loader lacks
 
 
 class _UnknownInputsError(Exception):
@@ -30,12 +33,19 @@ def describe_builds(
     """Return the builds of a project; `entries` has all files of its commit."""
     commit = _Commit(files, entries)
     own = {build.service: _describe_build(loaded, build, commit) for build in loaded.builds}
-    linked = link_builds([_inline_dockerfile(own[b.service].step, files) for b in loaded.builds])
+    inlined = [_inline_dockerfile(build.step, files) for build in own.values()]
+    # Only the node can read a Dockerfile behind a link, so it needs every possible base.
+    linked = [
+        replace(b, bases=tuple(own)) if b.options["dockerfile_inline"] == _UNREAD else b
+        for b in link_builds(inlined)
+    ]
     builds = []
     for service, build in own.items():
         chain = [other.service for other in order_builds_by_dependency(linked, {service})]
         digest = hashlib.sha256(b"".join(own[name].digest for name in chain)).digest()
-        builds.append(replace(build, bases=tuple(chain[:-1]), digest=digest))
+        is_refreshed = any(own[name].is_refreshed for name in chain)
+        bases = tuple(chain[:-1])
+        builds.append(replace(build, is_refreshed=is_refreshed, bases=bases, digest=digest))
     return tuple(builds)
 
 
@@ -44,7 +54,7 @@ def _describe_build(loaded: Loaded, build: Build, commit: _Commit) -> CommitBuil
     services: Any = loaded.config["services"]
     service, listed = services[build.service], build.options.get("platforms") or ()
     platforms: Any = [service["platform"]] if service.get("platform") else listed
-    may_pull = bool(service.get("image")) and service.get("pull_policy") != "build"
+    may_pull = bool(service.get("image")) and service.get("pull_policy") not in ("build", "never")
     try:
         step = describe_build_step(loaded, build)
     except FailedPrecondition as error:
@@ -56,7 +66,13 @@ def _describe_build(loaded: Loaded, build: Build, commit: _Commit) -> CommitBuil
     digest = hashlib.sha256(ascii(inputs).encode())
     for entry in entries:
         digest.update(ascii((entry.path, entry.mode, entry.blob_id)).encode())
-    is_refreshed = bool(build.options.get("pull") or build.options.get("no_cache"))
+    options: Any = build.options
+    contexts = (
+        options.get("context") or ROOT,
+        *(options.get("additional_contexts") or {}).values(),
+    )
+    is_remote = any(map(is_remote_context, contexts))
+    is_refreshed = bool(is_remote or options.get("pull") or options.get("no_cache"))
     return CommitBuild(step, may_pull, tuple(platforms), is_refreshed, (), entries, digest.digest())
 
 
@@ -69,7 +85,8 @@ def _inline_dockerfile(step: BuildStep, files: BundleFiles) -> Build:
     """Return a build whose bases can be found without reading the manager's disk."""
     options = json.loads(step.options)
     file = files.files.get(_find_dockerfile(options))
-    text = file.content.decode("utf-8-sig", errors="replace") if file else ""
+    missing = _UNREAD if str(options.get("context")).startswith("/") else ""
+    text = file.content.decode("utf-8-sig", errors="replace") if file else missing
     inline = options.get("dockerfile_inline") or text or "\n"
     return Build(step.service, step.image, {**options, "dockerfile_inline": inline})
 
@@ -80,6 +97,7 @@ class _Commit:
     def __init__(self, files: BundleFiles, entries: Sequence[TreeEntry]) -> None:
         self._files = files
         self._entries = {f"{ROOT}/{entry.path}": entry for entry in entries}
+        self._contexts: dict[tuple[str, str | None], list[TreeEntry]] = {}
 
     def list_inputs(self, step: BuildStep) -> tuple[TreeEntry, ...]:
         """Return the entries that a build reads, sorted; if those are unknown, all files."""
@@ -114,12 +132,18 @@ class _Commit:
             if str(other).startswith("/"):
                 yield from self._list_context(other, [f"{other}/.dockerignore"])
 
-    def _list_context(self, context: str, ignore_files: Sequence[str]) -> Iterator[TreeEntry]:
-        """Yield the first of the ignore files that exists, and the entries that it leaves."""
+    def _list_context(self, context: str, ignore_files: Sequence[str]) -> list[TreeEntry]:
+        """Return the first of the ignore files that exists, and the entries that it leaves."""
+        key = context, next(filter(self._entries.__contains__, ignore_files), None)
+        if key not in self._contexts:  # the services of a large repository often share one
+            self._contexts[key] = list(self._filter_context(*key))
+        return self._contexts[key]
+
+    def _filter_context(self, context: str, ignore_file: str | None) -> Iterator[TreeEntry]:
         if context not in self._files.paths_by_directory:
             raise _UnknownInputsError
         patterns = []
-        if ignore_file := next(filter(self._entries.__contains__, ignore_files), None):
+        if ignore_file:
             if (file := self._files.files.get(ignore_file)) is None:
                 raise _UnknownInputsError
             yield self._entries[ignore_file]

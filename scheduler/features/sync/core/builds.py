@@ -11,6 +11,7 @@ from dray.cluster.commit_builds import CommitBuild, TreeEntry
 from dray.cluster.platforms import get_node_platform
 from dray.images import full_name, is_sent, repository_of
 from dray.model import Availability, NodeCondition, ServiceSpec, Toleration
+from dray.scheduler.features.sync.core.drift import find_drift
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.build_records import SyncImage
@@ -55,13 +56,23 @@ def list_deployed_references(snapshot: Snapshot, project: str) -> set[str]:
 
 def list_awaited_images(state: ClusterState, sync: SyncRecord) -> set[str]:
     """Return the references of the sync's images whose services have not converged."""
-    built = {image.reference for image in sync.images}
+    built, names = {image.reference for image in sync.images}, _list_synced_services(sync)
     return {
         reference
-        for record in services_of(state.snapshot, sync.project).values()
-        if (reference := record.spec.pinned_image.reference) in built
+        for name, record in services_of(state.snapshot, sync.project).items()
+        if name in names and (reference := record.spec.pinned_image.reference) in built
         if not state.service_view(record).is_converged
     }
+
+
+def has_manual_changes(snapshot: Snapshot, sync: SyncRecord) -> bool:
+    """Return whether a release would undo a change; it leaves the services that no file has."""
+    orphans = services_of(snapshot, sync.project).keys() - _list_synced_services(sync)
+    return len(find_drift(snapshot, sync)) > len(orphans)
+
+
+def _list_synced_services(sync: SyncRecord) -> set[str]:
+    return {service.name for service in sync.deployment.services} if sync.deployment else set()
 
 
 def rank_builders(

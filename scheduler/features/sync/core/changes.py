@@ -73,6 +73,7 @@ def set_sync(
             is_paused=old.is_paused,
             deployment=old.deployment,
             branches=old.branches,
+            build=old.build and replace(old.build, problem=""),  # a failed one is repeated
             images=old.images,
             rolled_back_commits=old.rolled_back_commits,
             reported=old.reported if old.spec.url == sync.spec.url else None,

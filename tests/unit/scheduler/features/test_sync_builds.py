@@ -5,6 +5,8 @@ import random
 import pytest
 
 from dray.cluster.commit_builds import DIRECTORY_MODE, SUBMODULE_MODE, TreeEntry
+from dray.compose import Build, Loaded
+from dray.deploy.images.build_steps import describe_build_step
 from dray.errors import FailedPrecondition
 from dray.model import ProjectSpec
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle
@@ -66,6 +68,42 @@ def test_a_context_keeps_the_directories_of_ignored_files_and_obeys_its_dockerfi
 def test_a_build_whose_dockerfile_is_unknown_depends_on_the_whole_commit():
     """It may be behind a link."""
     assert list_paths(describe("app", {"app/a": "", "b": ""})) == ["app/a", "b", "compose.yaml"]
+
+
+@pytest.mark.parametrize("name", ["Dockerfile", "dockerfile"])
+def test_a_build_follows_a_base_that_is_refreshed(name):
+    """If its Dockerfile is unknown, any other build may be its base."""
+    other = "  zero: {build: {context: zero, pull: true}, image: base}"
+    files = {"compose.yaml": f"services:\n  web: {{build: app}}\n{other}"}
+    build = describe("", files | {f"app/{name}": "FROM base", "zero/Dockerfile": "FROM debian"})
+    assert (build.bases, build.is_refreshed) == (("zero",), True)
+
+
+def test_a_forced_run_builds_a_remote_context_again():
+    """No commit shows that it has changed."""
+    assert describe("'https://git.example/app.git#main'", {}).is_refreshed
+    assert not describe("app", DOCKERFILE).is_refreshed
+
+
+@pytest.mark.parametrize("policy", ["missing", "never", "build"])
+def test_an_image_that_may_not_be_pulled_is_built(policy):
+    """As with Compose."""
+    build = describe(f"app, image: team/web, pull_policy: {policy}", DOCKERFILE)
+    assert build.may_pull is (policy == "missing")
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_a_node_hides_the_values_of_encrypted_env_files(is_encrypted):
+    """BuildKit prints arguments of any name, and viewers read the log."""
+    options = {"args": {"LICENSE": "id=0f3a9c", "CODE": None}, "dockerfile_inline": "RUN a b77e21"}
+    variables = {"A": "0f3a9c", "CODE": "c41d08", "B": "b77e21", "UNUSED": "d90d90"}
+    config = {"services": {"web": {}}}
+    loaded = Loaded(
+        ProjectSpec("shop"), config, has_encrypted_variables=is_encrypted, variables=variables
+    )
+    step = describe_build_step(loaded, Build("web", "web", options))
+    hidden = {variable.value for variable in step.variables}
+    assert hidden == ({b"0f3a9c", b"c41d08", b"b77e21"} if is_encrypted else set())
 
 
 @pytest.mark.parametrize("source", ["file: key", "environment: KEY"])
