@@ -32,7 +32,6 @@ NODE: Final = "node"
 MARKS_MAX: Final = 300  # of one response
 REPEATS_MAX: Final = 30  # of one kind and subject in a range; more are merged
 MESSAGE_CHARS_MAX: Final = 300
-OUTAGE_STEPS_S: Final = 600.0  # a node that is unreachable and then down has had one outage
 _CHANGES_SHOWN_MAX: Final = 3
 _KIND_BY_REASON: Final = {
     **dict.fromkeys(("update stopped", "reverted"), RELEASE),
@@ -45,19 +44,21 @@ _KIND_BY_REASON: Final = {
 _get_time: Final = attrgetter("unix_s")
 
 
-def find_marks(before: Snapshot | None, after: Snapshot, now_unix_s: float) -> list[Mark]:
-    """Return the marks that are new in a snapshot; without `before`, all that it still knows.
-
-    A node's recovery is a mark too, which `select_marks` turns into the end of its failure.
-    """
+def find_marks(before: Snapshot | None, after: Snapshot) -> list[Mark]:
+    """Return the marks that are new in a snapshot; without `before`, all that it still knows."""
     marks = (
         *_find_in_events(before, after),
         *_find_releases(before, after),
         *_find_backups(before, after),
-        *_find_outages(before, after, now_unix_s),
+        *_find_outages(before, after),
     )
     # Unlike events, marks are shown to users who may not read the output of programs.
     return [replace(mark, message=omit_quote(mark.message)[:MESSAGE_CHARS_MAX]) for mark in marks]
+
+
+def build_recovery_mark(node_name: str, unix_s: float) -> Mark:
+    """Return the mark that `select_marks` turns into the end of a node's failure, if it had one."""
+    return Mark(unix_s, 0.0, NODE, f"node {node_name}", f"node {node_name} is ready")
 
 
 def _find_in_events(before: Snapshot | None, after: Snapshot) -> Iterator[Mark]:
@@ -129,16 +130,14 @@ def _find_backups(before: Snapshot | None, after: Snapshot) -> Iterator[Mark]:
             yield Mark(runs.failed_unix_s, 0.0, BACKUP, name, message, status.project, True)
 
 
-def _find_outages(before: Snapshot | None, after: Snapshot, now_unix_s: float) -> Iterator[Mark]:
-    """Yield changed verdicts: a new leader has no event for a node that failed with the old one."""
+def _find_outages(before: Snapshot | None, after: Snapshot) -> Iterator[Mark]:
+    """Yield new verdicts: a new leader has no event for a node that failed with the old one."""
     old = before.node_verdicts if before else {}
     for node_id in differing_keys(old, after.node_verdicts):
         if (node := after.nodes.get(node_id)) is None:
             continue
         subject, verdict = f"node {node.name}", after.node_verdicts.get(node_id)
-        if verdict is None:
-            yield Mark(now_unix_s, 0.0, NODE, subject, f"{subject} is ready")
-        elif verdict.down_since_unix_s:
+        if verdict is not None and verdict.down_since_unix_s:
             since_s = WallClock(after.clock_ahead_ms / 1000).to_date(verdict.down_since_unix_s)
             yield Mark(since_s, 0.0, NODE, subject, f"{subject} is down", is_failure=True)
 
@@ -200,19 +199,21 @@ def _list_projects(snapshot: Snapshot, subject: Subject) -> dict[str, float]:
 
 
 def _pair_outages(marks: Iterable[Mark]) -> Iterator[Mark]:
-    """Yield one mark for each outage, from its first sign until the recovery, if that is known."""
+    """Yield one mark for each outage, from its first sign until the recovery, if that is known.
+
+    It has the words of its latest sign up to "down": a host that boots again refuses connections
+    for a while, which says nothing about the outage.
+    """
     ongoing: dict[str, Mark] = {}
     for mark in sorted(marks, key=_get_time):
         first = ongoing.pop(mark.subject, None)
         if not mark.is_failure:
             if first is not None:
                 yield replace(first, end_unix_s=mark.unix_s)
-        elif first is not None and mark.unix_s - first.unix_s < OUTAGE_STEPS_S:
-            ongoing[mark.subject] = replace(mark, unix_s=first.unix_s)
+        elif first is not None and first.message == f"{first.subject} is down":
+            ongoing[mark.subject] = first
         else:
-            ongoing[mark.subject] = mark
-            if first is not None:
-                yield replace(first, end_unix_s=mark.unix_s)
+            ongoing[mark.subject] = replace(mark, unix_s=(first or mark).unix_s)
     yield from ongoing.values()
 
 

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeAlias
 from dray.model import DURATIONS_S, NodeCondition, ServiceKey, TaskUsage
 from dray.names import NodeId, TaskId
 from dray.scheduler.features.history.core.blocks import HOUR_MINUTES, BlockId, encode_block
-from dray.scheduler.features.history.core.marks import find_marks
+from dray.scheduler.features.history.core.marks import build_recovery_mark, find_marks
 from dray.scheduler.features.history.core.rows import (
     COLUMNS_BY_TABLE,
     DISK,
@@ -62,6 +62,7 @@ class Recorder:
         self._minute: _Minute | None = None
         self._last_snapshot: Snapshot | None = None
         self._last_usage: dict[TaskId, TaskUsage] = {}
+        self._ready_nodes: set[NodeId] = set()
 
     def update(
         self,
@@ -82,7 +83,11 @@ class Recorder:
         for key, sample in self._measure(snapshot, state, requests, elapsed_s).items():
             _add(amounts, key, sample)
             sampled_s[key] = sampled_s.get(key, 0.0) + elapsed_s
-        marks = (*minute.marks, *self._find_marks(snapshot, now_unix_s))
+        marks = (
+            *minute.marks,
+            *self._find_marks(snapshot, now_unix_s),
+            *self._find_recoveries(snapshot, state, now_unix_s),
+        )
         self._minute = _Minute(number, amounts, sampled_s, marks)
         return before.encode() if before and before is not minute else None
 
@@ -94,12 +99,23 @@ class Recorder:
     def _find_marks(self, snapshot: Snapshot, now_unix_s: float) -> list[Mark]:
         before, self._last_snapshot = self._last_snapshot, snapshot
         if before is not None:
-            return find_marks(before, snapshot, now_unix_s)
+            return find_marks(before, snapshot)
         # The previous leader may not have stored the latest ones; queries drop duplicates.
-        marks = find_marks(None, snapshot, now_unix_s)
+        marks = find_marks(None, snapshot)
         latest_s = max((max(mark.unix_s, mark.end_unix_s) for mark in marks), default=0.0)
         since_s = min(latest_s, now_unix_s) - _UNSTORED_MARKS_S
         return [mark for mark in marks if max(mark.unix_s, mark.end_unix_s) >= since_s]
+
+    def _find_recoveries(self, snapshot: Snapshot, state: LeaderState, now_s: float) -> list[Mark]:
+        """No event says that a node is back if it returns to another leader than it has left."""
+        nodes, before = state.observed.nodes, self._ready_nodes
+        self._ready_nodes = {
+            node_id
+            for node_id in nodes.keys() & snapshot.nodes.keys()
+            if nodes[node_id].condition is NodeCondition.READY
+        }
+        names = sorted(snapshot.nodes[node_id].name for node_id in self._ready_nodes - before)
+        return [build_recovery_mark(name, now_s) for name in names]
 
     def _measure(
         self,

@@ -8,6 +8,7 @@ from dray.model import Event, EventKind, EventLevel, ProjectSpec
 from dray.scheduler.features.history.core.marks import (
     MARKS_MAX,
     REPEATS_MAX,
+    build_recovery_mark,
     find_marks,
     select_marks,
 )
@@ -46,12 +47,12 @@ def test_events_become_marks_once_and_without_the_output_of_programs():
             *((("change", "stopped"),), "ann"),
         ),
     )
-    assert find_marks(None, with_events(*events), 500) == [
+    assert find_marks(None, with_events(*events)) == [
         Mark(200, 0, "restart", "shop/web", crash, "shop", True),
         Mark(260, 300, "job", "shop/sum", "done", "shop"),
         Mark(400, 0, "restart", "shop/db", "stopped (by ann)", "shop"),
     ]
-    assert len(find_marks(with_events(*events[:3]), with_events(*events), 500)) == 1
+    assert len(find_marks(with_events(*events[:3]), with_events(*events))) == 1
 
 
 def test_the_mark_of_a_crash_keeps_the_lack_of_memory_as_its_cause():
@@ -62,7 +63,7 @@ def test_the_mark_of_a_crash_keeps_the_lack_of_memory_as_its_cause():
     )
     texts = (f"{crash}: {cause}", f"{crash}: {cause}: hunter2", f"{crash}: {cause} hunter2")
     events = (Event(1, 200, EventKind.TASK, WARNING, "shop/web.1", t, "task failed") for t in texts)
-    marks = find_marks(None, with_events(*events), 500)
+    marks = find_marks(None, with_events(*events))
     assert [mark.message for mark in marks] == [texts[0], texts[0], crash]
 
 
@@ -73,7 +74,7 @@ def test_releases_and_backups_are_marked_when_they_are_new():
     second = ReleaseRecord(2, SHOP, (db, ReleasedService("web", 2)), created_unix_s=200, by="ann")
     status = BackupStatus("shop", "shop_data", "s3:x", backups=RunHistory(150), label="data")
     before = replace(BASE, releases={("shop", 1): first}, backup_statuses={"data": status})
-    assert [(mark.subject, mark.message) for mark in find_marks(None, before, 500)] == [
+    assert [(mark.subject, mark.message) for mark in find_marks(None, before)] == [
         ("shop", "release 1 of shop: db, web"),
         ("shop/data", "volume shop/data was backed up"),
     ]
@@ -82,20 +83,21 @@ def test_releases_and_backups_are_marked_when_they_are_new():
         releases={("shop", 1): replace(first), ("shop", 2): replace(second, changes=("web",))},
         backup_statuses={"data": replace(status, backups=RunHistory(150, 250))},
     )
-    assert [(mark.subject, mark.message) for mark in find_marks(before, after, 500)] == [
+    assert [(mark.subject, mark.message) for mark in find_marks(before, after)] == [
         ("shop/web", "release 2 of shop by ann: web"),
         ("shop/data", "the backup of volume shop/data failed"),
     ]
 
 
 def test_an_outage_is_one_mark_from_its_first_sign_to_its_end():
-    """It also reaches into a range that begins later, and needs no event."""
+    """It also reaches into a range that begins later, and the boot does not change its words."""
     sign = Event(1, 990, EventKind.NODE, WARNING, "node n2", "unreachable", "node unreachable")
     down = replace(with_events(sign), node_verdicts={node_id(2): NodeVerdict(node_id(2), 1000)})
-    stored = find_marks(BASE, down, 1020)
+    stored = find_marks(BASE, down)
     outage = Mark(990, 0, "node", "node n2", "node n2 is down", "", True)
     assert select_marks(stored, down, Subject("shop"), 2000, 3000) == (outage,)
-    stored += find_marks(down, with_events(sign), 2500)
+    booting = Mark(2490, 0, "node", "node n2", "its daemon is not running", "", True)
+    stored += [booting, build_recovery_mark("n2", 2500)]
     ended = replace(outage, end_unix_s=2500)
     assert select_marks(stored, BASE, Subject(node="n2"), 2000, 3000) == (ended,)
     assert not select_marks(stored, BASE, Subject(node="n1"), 2000, 3000)
