@@ -4,8 +4,8 @@
 
 One project has so many services, each with two replicas and a route, and random usage. The real
 recorder samples one hour on a virtual clock, with its writes and the merge at the end. That hour is
-then copied to fill eight days, and read through the API. Other nodes do no work for the history,
-except that each manager stores and merges the same files.
+then copied to fill eight days, and read through the API and, by `dray web`, in Chromium. Other
+nodes do no work for the history, except that each manager stores and merges the same files.
 """
 
 from __future__ import annotations
@@ -14,13 +14,17 @@ import argparse
 import asyncio
 import contextlib
 import json
+import os
 import random
+import re
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
 import tracemalloc
 from dataclasses import replace
+from operator import sub
 from pathlib import Path
 from typing import Final
 from unittest import mock
@@ -36,6 +40,7 @@ from dray.scheduler.state.core.interfaces import LeaderState
 from tests.contract.client.last_night import MIB, count_requests
 from tests.contract.client.rig import ApiScheduler, cluster, project_of, with_nodes
 from tests.support.builders import a_key, a_service, a_slot, a_task
+from tests.upstream.web.browser import DRAY, chromium, open_page
 
 NODES: Final = 10
 REPEATS: Final = 5
@@ -127,6 +132,50 @@ async def time_query(client, days, *subject, **options):
     return {"s": wall_s, "cpu_s": cpu_s, "parts": len(response.parts), "step_s": response.step_s}
 
 
+@contextlib.contextmanager
+def open_dashboard(address):
+    """Yield a page of `dray web` that has logged in, and the id of that process."""
+    environment = {**os.environ, "DRAY_HOST": str(address), "PYTHONUNBUFFERED": "1"}
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen([*DRAY, "web"], env=environment, text=True, **pipes) as web:
+        try:
+            link = next(m[0] for line in web.stdout if (m := re.search(r"http\S+#login\S+", line)))
+            with chromium() as browser, open_page(browser, link) as page:
+                page.locator(".identity").wait_for()
+                yield page, web.pid
+        finally:
+            web.terminate()
+
+
+def read_cpu_s(pid):
+    """Return the CPU time of a process."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def time_page(address, path):
+    """Return the median seconds until a page has drawn its graphs, and each program's CPU time.
+
+    The CPU times are for a busy machine; they overlap, so an idle one waits less than their sum.
+    """
+    turns = []
+    with open_dashboard(address) as (page, pid):
+        devtools = page.context.new_cdp_session(page)
+        for _ in range(REPEATS):
+            page.goto("about:blank")
+            devtools.send("Performance.enable", {"timeDomain": "threadTicks"})
+            before = time.monotonic(), time.process_time(), read_cpu_s(pid)
+            page.goto(path)
+            page.locator(".plot path.values").first.wait_for(state="attached")
+            after = time.monotonic(), time.process_time(), read_cpu_s(pid)
+            metrics = devtools.send("Performance.getMetrics")["metrics"]
+            page_s = next(item["value"] for item in metrics if item["name"] == "TaskDuration")
+            devtools.send("Performance.disable")
+            turns.append((*map(sub, after, before, strict=True), page_s))
+    medians = (round(statistics.median(column), 3) for column in zip(*turns, strict=True))
+    return dict(zip(("s", "scheduler_cpu_s", "web_cpu_s", "page_cpu_s"), medians, strict=True))
+
+
 async def measure(directory, count):
     """Return all figures."""
     with mock.patch.object(ApiScheduler, "directory", directory):
@@ -134,8 +183,12 @@ async def measure(directory, count):
             names, tasks = await deploy(made, count)
             samples, snapshot = list_samples(made, names, tasks), made.first.mirror.snapshot
             pages = {"points_max": 240, "with_parts": True}
+            recording = measure_recording(directory, snapshot, samples)
+            made.lead()
+            page = made.first.address, "/projects?project=shop&last=168h"
             return {
-                "recording": measure_recording(directory, snapshot, samples),
+                "recording": recording,
+                "page of the project's week": await asyncio.to_thread(time_page, *page),
                 "week of the project": await time_query(client, 7, "shop", **pages),
                 "week of a service": await time_query(client, 7, "shop", names[0], **pages),
                 "week of the cluster": await time_query(client, 7, **pages),

@@ -7,8 +7,9 @@ import io
 import os
 import re
 import shutil
+import zlib
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import reduce
 from operator import or_
 from pathlib import Path
@@ -21,10 +22,14 @@ from dray.scheduler.features.history.core.blocks import (
     Block,
     BlockId,
     DamagedBlock,
+    add_summaries,
+    encode_digest,
+    group_for_digests,
     list_skipped,
     merge_blocks,
 )
 from dray.scheduler.features.history.core.retention import HOURS_MAX, choose_expired_hours
+from dray.scheduler.features.history.core.rows import Summary
 from dray.utils.atomic_files import write_file
 
 FREE_BYTES_MIN: Final = 2 * ETCD_FREE_BYTES_MIN  # the last space of a disk is etcd's
@@ -35,6 +40,7 @@ class HistoryFiles:
     """A directory of blocks. Its methods block; one thread may write while others read.
 
     A damaged block is deleted when it is found, so that another scheduler's copy replaces it.
+    Digests only save time: each scheduler makes its own, named after the blocks that they sum up.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -95,6 +101,17 @@ class HistoryFiles:
                     self._delete([block_id])
         return problems
 
+    def visit_digest(self, span: Sequence[BlockId], visit: Callable[[Block], object]) -> bool:
+        """Visit the digest of some blocks; False: they must be read instead."""
+        path = self._get_digest_path(span)
+        try:
+            visit(Block(span[0], io.BytesIO(path.read_bytes())))
+        except OSError, DamagedBlock:
+            with contextlib.suppress(OSError):  # it is missing; else the next write replaces it
+                path.unlink()
+            return False
+        return True
+
     def add_block(self, block_id: BlockId, data: bytes, now_hour: int) -> None:
         """Store a block unless its minutes are, then merge other hours and delete expired ones.
 
@@ -104,17 +121,33 @@ class HistoryFiles:
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         stored = (known.minutes for known in self.list_blocks() if known.hour == block_id.hour)
         if block_id.minutes & ~reduce(or_, stored, 0):
-            self._write(block_id, data)
+            self._write(self._get_path(block_id), data)
         self._delete_expired(now_hour)
         counts = Counter(known.hour for known in self.list_blocks())
         for hour, count in counts.items():
             if count > 1 and hour != block_id.hour:
                 self._merge(hour)
+        self._update_digests(now_hour)
 
-    def _write(self, block_id: BlockId, data: bytes) -> None:
+    def _update_digests(self, now_hour: int) -> None:
+        spans = group_for_digests(known for known in self.list_blocks() if known.hour < now_hour)
+        wanted = {self._get_digest_path(span): span for span in spans}
+        stored = set(self._directory.glob("*.digest"))
+        for path in stored - wanted.keys():
+            path.unlink(missing_ok=True)
+        for path in wanted.keys() - stored:
+            self._write_digest(wanted[path])
+
+    def _write_digest(self, span: Sequence[BlockId]) -> None:
+        summaries: dict[bytes, Summary] = {}
+        problems = self.scan(span, {}, lambda block, _: add_summaries(summaries, block))
+        if not problems:
+            self._write(self._get_digest_path(span), encode_digest(summaries))
+
+    def _write(self, path: Path, data: bytes) -> None:
         if shutil.disk_usage(self._directory).free - len(data) < FREE_BYTES_MIN:
             raise ResourceExhausted(f"the disk of {self._directory} is almost full")
-        write_file(self._get_path(block_id), data)
+        write_file(path, data)
 
     def _merge(self, hour: int) -> None:
         ids = [block_id for block_id in self.list_blocks() if block_id.hour == hour]
@@ -122,7 +155,7 @@ class HistoryFiles:
         if len(intact) > 1:
             merged_id = BlockId(hour, reduce(or_, (block_id.minutes for block_id in intact)))
             blocks = [Block(block_id, io.BytesIO(data)) for block_id, data in intact.items()]
-            self._write(merged_id, merge_blocks(blocks))
+            self._write(self._get_path(merged_id), merge_blocks(blocks))
             self._delete(intact.keys() - {merged_id})
         for name in os.listdir(self._directory):
             if name.endswith(".new"):  # a write that a power loss has interrupted
@@ -130,9 +163,11 @@ class HistoryFiles:
 
     def _delete_expired(self, now_hour: int) -> None:
         ids, bytes_by_hour = self.list_blocks(), Counter[int]()
-        for block_id in ids:
+        paths = [(block_id.hour, self._get_path(block_id)) for block_id in ids]
+        paths += ((span[0].hour, self._get_digest_path(span)) for span in group_for_digests(ids))
+        for hour, path in paths:
             with contextlib.suppress(FileNotFoundError):
-                bytes_by_hour[block_id.hour] += self._get_path(block_id).stat().st_size
+                bytes_by_hour[hour] += path.stat().st_size
         expired = choose_expired_hours(bytes_by_hour, now_hour)
         self._expired_hours += expired
         self._delete(block_id for block_id in ids if block_id.hour in expired)
@@ -140,6 +175,10 @@ class HistoryFiles:
     def _delete(self, ids: Iterable[BlockId]) -> None:
         for block_id in ids:
             self._get_path(block_id).unlink(missing_ok=True)
+
+    def _get_digest_path(self, span: Sequence[BlockId]) -> Path:
+        checksum = zlib.crc32(b"".join(block_id.minutes.to_bytes(8) for block_id in span))
+        return self._directory / f"{span[0].hour}-{checksum:08x}.digest"
 
     def _get_path(self, block_id: BlockId) -> Path:
         return self._directory / f"{block_id.hour}-{block_id.minutes:015x}.block"

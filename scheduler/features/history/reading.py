@@ -7,7 +7,13 @@ from collections.abc import Mapping
 from typing import Final
 
 from dray.errors import Unavailable
-from dray.scheduler.features.history.core.blocks import HOUR_MINUTES, Block, BlockId
+from dray.scheduler.features.history.core.blocks import (
+    DIGEST_HOURS,
+    HOUR_MINUTES,
+    Block,
+    BlockId,
+    group_for_digests,
+)
 from dray.scheduler.features.history.core.grid import Grid
 from dray.scheduler.features.history.core.marks import select_marks
 from dray.scheduler.features.history.core.query import (
@@ -49,19 +55,24 @@ def _read_history(
     grid: Grid,
 ) -> tuple[GetMetricsResponse, list[str]]:
     reader, marks, problems = SeriesReader(query), dict[Mark, None](), []
+    ids, digested = {*files.list_blocks(), *unstored}, set[BlockId]()
     if query.with_parts:
-        ids = [item for item in {*files.list_blocks(), *unstored} if _is_within(item, grid)]
-        problems += files.scan(ids, unstored, lambda block, _: reader.find_parts(block))
+        within = [item for item in ids if _is_within(item, grid)]
+        problems += files.scan(within, unstored, lambda block, _: reader.find_parts(block))
         grid = coarsen_for_parts(grid, len(reader.parts))
+    if grid.step_minutes % (DIGEST_HOURS * HOUR_MINUTES) == 0:
+        for span in group_for_digests(item for item in ids if _is_within(item, grid)):
+            if files.visit_digest(span, lambda digest: reader.add_block(digest, 0, grid)):
+                digested.update(span)
 
     def visit(block: Block, skipped: int) -> None:
-        if _is_within(block.id, grid):
+        if _is_within(block.id, grid) and block.id not in digested:
             reader.add_block(block, skipped, grid)
         # A node's outage may have begun long before the range, and end long after it.
         is_near = _is_within(block.id, grid, _LATE_MARK_HOURS)
         marks.update(dict.fromkeys(block.read_marks(only_of_nodes=not is_near)))
 
-    problems += files.scan({*files.list_blocks(), *unstored}, unstored, visit)
+    problems += files.scan(ids, unstored, visit)
     warnings = [f"some history is missing: {problem}" for problem in problems[:1]]
     if len(reader.parts) > PARTS_MAX:
         warnings.append(f"only {PARTS_MAX:,} parts are shown; ask for one project or service")

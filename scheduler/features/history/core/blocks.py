@@ -9,6 +9,7 @@ which is compressed lines of JSON:
 4. The rows of each key that has several, compressed separately.
 
 So a graph of hours reads no rows, and one of minutes only its own. Checksums detect damage.
+A digest has the same form, but only the summaries of several hours, for long ranges of many parts.
 """
 
 from __future__ import annotations
@@ -20,20 +21,27 @@ import json
 import struct
 import zlib
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Buffer, Iterable, Iterator, Mapping, Sequence
 from dataclasses import astuple
 from itertools import accumulate, groupby, pairwise, repeat
 from operator import itemgetter
 from typing import IO, Any, Final, NamedTuple
 
 from dray.scheduler.features.history.core.marks import NODE
-from dray.scheduler.features.history.core.rows import COLUMNS_BY_TABLE, Row, RowKey, Summary
+from dray.scheduler.features.history.core.rows import (
+    COLUMNS_BY_TABLE,
+    Row,
+    RowKey,
+    Summary,
+    add_summary,
+)
 from dray.scheduler.features.history.core.subjects import Subject
 from dray.views import Mark
 
 HOUR_MINUTES: Final = 60
 ALL_MINUTES: Final = (1 << HOUR_MINUTES) - 1
-MARKS_MAX: Final = 300  # of one block
+DIGEST_HOURS: Final = 6
+MARKS_MAX: Final = 300  # of one block, and as many of nodes
 _HEADER: Final = struct.Struct("<III")
 _SECTION_BYTES_MAX: Final = 256 << 20
 _encode_json: Final = json.JSONEncoder(separators=(",", ":")).encode
@@ -175,6 +183,29 @@ def merge_blocks(blocks: Sequence[Block]) -> bytes:
     return _encode(merge_rows(), (mark for block in blocks for mark in block.read_marks()))
 
 
+def group_for_digests(ids: Iterable[BlockId]) -> Iterator[Sequence[BlockId]]:
+    """Yield the blocks of each round span of `DIGEST_HOURS` that has exactly one for each hour."""
+    for _, group in groupby(sorted(ids), lambda block_id: block_id.hour // DIGEST_HOURS):
+        span = list(group)
+        if len(span) == len({block_id.hour for block_id in span}) == DIGEST_HOURS:
+            yield span
+
+
+def add_summaries(summaries: dict[bytes, Summary], block: Block) -> None:
+    """Add a block's summaries to those of other hours, by their encoded keys."""
+    for key, new in zip(block.read_keys(), decode_summaries(block.read_entries()), strict=True):
+        add_summary(summaries, key, new)
+
+
+def encode_digest(summaries: Mapping[bytes, Summary]) -> bytes:
+    """Return the digest of what `add_summaries` has collected."""
+    keys, entries = bytearray(), bytearray()
+    for key, (count, sums, peaks) in sorted(summaries.items()):
+        keys += key + b"\n"
+        entries += _encode_json(((1 << count) - 1, sums, peaks)).encode() + b"\n"
+    return _join_sections(b"", keys, entries, b"")
+
+
 def _encode(rows: Iterable[tuple[bytes, Mapping[int, Row]]], marks: Iterable[Mark]) -> bytes:
     keys, entries, sections = bytearray(), bytearray(), bytearray()
     for key, by_minute in rows:
@@ -192,8 +223,12 @@ def _encode(rows: Iterable[tuple[bytes, Mapping[int, Row]]], marks: Iterable[Mar
         keys += key + b"\n"
         entries += _encode_json(entry).encode() + b"\n"
     lines = "\n".join(_encode_json(astuple(mark)) for mark in _limit_marks(marks))
-    first = [zlib.compress(section) for section in (lines.encode(), keys, entries)]
-    return b"".join((_HEADER.pack(*map(len, first)), *first, sections))
+    return _join_sections(lines.encode(), keys, entries, sections)
+
+
+def _join_sections(marks: Buffer, keys: Buffer, entries: Buffer, rows: Buffer) -> bytes:
+    first = [zlib.compress(section) for section in (marks, keys, entries)]
+    return b"".join((_HEADER.pack(*map(len, first)), *first, rows))
 
 
 def _limit_marks(marks: Iterable[Mark]) -> list[Mark]:
@@ -202,5 +237,9 @@ def _limit_marks(marks: Iterable[Mark]) -> list[Mark]:
     ranks: dict[Mark, tuple[int, bool]] = {}
     for mark in dict.fromkeys(marks):
         counts[group := (mark.kind, mark.subject, mark.is_failure)] += 1
-        ranks[mark] = (0 if mark.kind == NODE else counts[group], not mark.is_failure)
-    return sorted(ranks, key=ranks.__getitem__)[:MARKS_MAX]
+        ranks[mark] = (counts[group], not mark.is_failure)
+    ranked = sorted(ranks, key=ranks.__getitem__)
+    return [
+        *[mark for mark in ranked if mark.kind == NODE][:MARKS_MAX],
+        *[mark for mark in ranked if mark.kind != NODE][:MARKS_MAX],
+    ]

@@ -7,10 +7,10 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, compress
-from operator import add
 from typing import Final, TypeAlias
 
 from dray.scheduler.features.history.core.blocks import (
+    DIGEST_HOURS,
     HOUR_MINUTES,
     Block,
     decode_key,
@@ -24,6 +24,7 @@ from dray.scheduler.features.history.core.rows import (
     USAGE,
     RowKey,
     Summary,
+    add_summary,
     compute_p95_s,
 )
 from dray.scheduler.features.history.core.subjects import Subject
@@ -33,6 +34,7 @@ from dray.views.metrics import NO_DATA
 PARTS_MAX: Final = 2_000
 PART_POINTS_MAX: Final = 8_000  # of all parts together: 1 MB in a response
 PART_MINUTES_MAX: Final = 40_000  # beyond it, parts are read from the summaries of hours
+PART_HOURS_MAX: Final = 15_000  # beyond it, from digests
 
 _Points: TypeAlias = dict[int, Summary]
 
@@ -68,8 +70,11 @@ class Query:
 def coarsen_for_parts(grid: Grid, part_count: int) -> Grid:
     """Return a grid on which the parts fit into a response, and are read in under a second."""
     part_count = max(1, min(part_count, PARTS_MAX))
-    is_long = part_count * (grid.end_minute - grid.start_minute) > PART_MINUTES_MAX
-    return grid.coarsen(PART_POINTS_MAX // part_count, HOUR_MINUTES if is_long else 1)
+    part_minutes = part_count * (grid.end_minute - grid.start_minute)
+    step_min_minutes = HOUR_MINUTES if part_minutes > PART_MINUTES_MAX else 1
+    if part_minutes > PART_HOURS_MAX * HOUR_MINUTES:
+        step_min_minutes *= DIGEST_HOURS
+    return grid.coarsen(PART_POINTS_MAX // part_count, step_min_minutes)
 
 
 class SeriesReader:
@@ -104,12 +109,12 @@ class SeriesReader:
         offset, step = block.id.hour * HOUR_MINUTES - grid.start_minute, grid.step_minutes
         if step % HOUR_MINUTES == 0 and not skipped:
             for target, summary in zip(targets, decode_summaries(entries), strict=True):
-                _add_summary(target, offset // step, summary)
+                add_summary(target, offset // step, summary)
             return
         for target, entry in zip(targets, entries, strict=True):
             for minute, row in block.read_rows(entry, skipped):
                 if 0 <= (number := (offset + minute) // step) < grid.point_count:
-                    _add_summary(target, number, (1, row, row))
+                    add_summary(target, number, (1, row, row))
 
     def build_history(self, subject: Subject, grid: Grid, now_minute: int) -> MetricHistory:
         """Return the series of the subject or of one of its parts."""
@@ -131,13 +136,6 @@ class SeriesReader:
                 return None
             self.parts.add(subject)
         return self._points[subject, key.table]
-
-
-def _add_summary(points: _Points, number: int, new: Summary) -> None:
-    if (known := points.get(number)) is not None:
-        peaks = [a if a > b else b for a, b in zip(known[2], new[2], strict=False)]
-        new = known[0] + new[0], list(map(add, known[1], new[1], strict=True)), peaks
-    points[number] = new
 
 
 def _build_series(table: str, points: Mapping[int, Summary], count: int) -> Iterator[MetricSeries]:

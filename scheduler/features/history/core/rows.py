@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from operator import add
 from typing import Final, NamedTuple, TypeAlias
 
 from dray.scheduler.features.history.core.subjects import Subject
@@ -42,6 +43,14 @@ class RowKey(NamedTuple):
     table: str
     subject: Subject
     created_unix_s: float = 0.0
+
+
+def add_summary[Key](summaries: dict[Key, Summary], key: Key, new: Summary) -> None:
+    """Add a summary to that of a key."""
+    if (known := summaries.get(key)) is not None:
+        peaks = [a if a > b else b for a, b in zip(known[2], new[2], strict=False)]
+        new = known[0] + new[0], list(map(add, known[1], new[1], strict=True)), peaks
+    summaries[key] = new
 
 
 def compute_p95_s(histogram: Row) -> float | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -12,6 +13,9 @@ from dray.cluster.node_messages import LoadedRoutes
 from dray.errors import InvalidRequest, ResourceExhausted
 from dray.model import (
     DURATIONS_S,
+    Event,
+    EventKind,
+    EventLevel,
     IngressRoute,
     NodeCondition,
     NodeUsage,
@@ -20,7 +24,7 @@ from dray.model import (
     ServiceExtensions,
     TaskUsage,
 )
-from dray.scheduler.features.history.core import retention
+from dray.scheduler.features.history.core import query, retention
 from dray.scheduler.features.history.core.blocks import (
     ALL_MINUTES,
     MARKS_MAX,
@@ -129,6 +133,21 @@ def test_what_nobody_reports_is_a_gap_and_a_quiet_route_is_zero(tmp_path):
     assert (coarse.series[0].values, coarse.missing_minutes) == ((100, NO_DATA), (2, 0))
 
 
+def test_an_outage_ends_when_the_node_returns_to_another_leader(tmp_path):
+    """The new leader has no event for that, and a later outage is a separate one."""
+    leader = Leader(tmp_path)
+    for sequence in (1, 2):
+        sign = EventKind.NODE, EventLevel.WARNING, "node n1", "unreachable", "node unreachable"
+        events = {0: (Event(sequence, leader.now_s + 30, *sign),)}
+        leader.snapshot = replace(leader.snapshot, events=events)
+        leader.sample(down=(1,))
+        leader.recorder = Recorder()
+        for _ in range(3):
+            leader.sample()
+    marks = leader.query(Query(N1), 1, 8).marks
+    assert [mark.end_unix_s - mark.unix_s for mark in marks] == [90, 90]
+
+
 def test_a_route_whose_requests_are_not_counted_does_not_read_as_quiet(tmp_path):
     """Proxies cannot count a route with passwords."""
     leader = Leader(tmp_path, users=(("ann", "hash"),))
@@ -186,6 +205,25 @@ def add_disk_rows(files, hour, by_minute, marks=()):
     rows = {RowKey(DISK, N1): {minute: [used] for minute, used in by_minute.items()}}
     block_id = BlockId(hour, sum(1 << minute for minute in by_minute))
     files.add_block(block_id, encode_block(rows, marks), hour)
+
+
+def test_a_digest_has_the_figures_of_its_hours_and_follows_them(tmp_path):
+    """A damaged one is skipped and made again, and a late copy of a minute replaces it."""
+    leader = Leader(tmp_path)
+    for hour in range(7):
+        add_disk_rows(leader.files, HOUR + hour, {0: 1, 1: 3 + 12 * (hour == 2)})
+    (digest,) = tmp_path.glob("*.digest")
+    with mock.patch.object(query, "decode_summaries", wraps=query.decode_summaries) as decode:
+        assert leader.read(N1, "disk_bytes", 360, 1) == ((3 * MIB,), (15 * MIB,))
+    assert decode.call_count == 1
+    digest.write_bytes(digest.read_bytes()[:-3])
+    assert leader.read(N1, "disk_bytes", 360, 1) == ((3 * MIB,), (15 * MIB,))
+    add_disk_rows(leader.files, HOUR + 7, {0: 1})
+    assert (leader.warnings, digest.exists()) == ([], True)
+    add_disk_rows(leader.files, HOUR, {2: 16})
+    add_disk_rows(leader.files, HOUR + 8, {0: 1})
+    assert leader.read(N1, "disk_bytes", 360, 1) == ((4 * MIB,), (16 * MIB,))
+    assert not digest.exists()
 
 
 def test_overlapping_blocks_count_each_minute_once(tmp_path):
