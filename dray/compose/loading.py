@@ -44,6 +44,7 @@ def load(
         used_files=canonical.used_files,
         local_sources=canonical.local_sources,
         resolved_secrets=canonical.resolved_secrets,
+        stand_ins=canonical.stand_ins,
         has_encrypted_variables=canonical.has_encrypted_variables,
         compose_variables=select_compose_variables(canonical.environment),
         default_platform=canonical.environment.get("DOCKER_DEFAULT_PLATFORM", ""),

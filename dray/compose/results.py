@@ -47,7 +47,9 @@ class Loaded:
         used_files: Every file that was read.
         local_sources: Absolute sources of the bind mounts that were written relative to this host:
             as a relative path, or with `~`, `$HOME` or `$PWD`.
-        resolved_secrets: Keys of the secrets that were decrypted or came from a command.
+        resolved_secrets: Keys of the secrets that were decrypted, generated or came from a command.
+        stand_ins: The files that a preview does not read, each with the secret that it has
+            instead; None: its own env files.
         has_encrypted_variables: Whether an env file was encrypted.
         declared_services: All services of the files, also those of inactive profiles.
         compose_variables: The `COMPOSE_*` variables, also those of env files.
@@ -65,6 +67,7 @@ class Loaded:
     used_files: tuple[str, ...] = ()
     local_sources: frozenset[str] = frozenset()
     resolved_secrets: frozenset[str] = frozenset()
+    stand_ins: Mapping[str, bytes | None] = field(default_factory=dict, repr=False)
     has_encrypted_variables: bool = False
     declared_services: frozenset[str] = frozenset()
     compose_variables: Mapping[str, str] = field(default_factory=dict, repr=False)

@@ -78,7 +78,8 @@ class LoadSession:
         redactor: Knows where confidential values were used.
         local_sources: Bind mount sources that were written relative to this host.
         resolver: Decrypts files and runs commands; None: both are refused.
-        resolved_secrets: Keys of the secrets that were decrypted or came from a command.
+        resolved_secrets: Keys of the secrets that were decrypted, generated or came from a command.
+        stand_ins: As in `Loaded`.
         skipped_contents: Entries of inactive profiles that would need a key or a command.
         read_failures: The reason and a hint for each entry whose file exists, but was not read.
         has_encrypted_variables: Whether an env file was encrypted.
@@ -91,6 +92,7 @@ class LoadSession:
         self.request = request
         self.resolver = resolver
         self.resolved_secrets: set[str] = set()
+        self.stand_ins: dict[str, bytes | None] = {}
         self.skipped_contents: set[KeyPath] = set()
         self.read_failures: dict[KeyPath, tuple[str, str]] = {}
         self.has_encrypted_variables = False
@@ -274,6 +276,7 @@ class LoadSession:
         """Add the variables of an env file, or record a problem; return whether it was read."""
         own_paths = self.request.env_files or ()
         if self.request.preview_seed and path not in own_paths and "label_file" not in where:
+            self.stand_ins[path] = None
             return all(self.load_env_file(own, variables, lookup, mark, where) for own in own_paths)
         parse = _ENV_PARSERS_BY_FORMAT.get(file_format)
         if parse is None:

@@ -62,7 +62,8 @@ class CanonicalProject:
         environment: The variables that were used, `.env` included.
         warnings: Unset variables and ignored entries.
         local_sources: Bind mount sources that were written relative to this host.
-        resolved_secrets: Keys of the secrets that were decrypted or came from a command.
+        resolved_secrets: Keys of the secrets that were decrypted, generated or came from a command.
+        stand_ins: As in `Loaded`.
         skipped_contents: Entries of inactive profiles that would need a key or a command.
         read_failures: The reason and a hint for each entry whose file exists, but was not read.
         has_encrypted_variables: Whether an env file was encrypted.
@@ -80,6 +81,7 @@ class CanonicalProject:
     warnings: tuple[Problem, ...]
     local_sources: frozenset[str] = frozenset()
     resolved_secrets: frozenset[str] = frozenset()
+    stand_ins: Mapping[str, bytes | None] = field(default_factory=dict, repr=False)
     skipped_contents: frozenset[KeyPath] = frozenset()
     has_encrypted_variables: bool = False
     read_failures: Mapping[KeyPath, tuple[str, str]] = field(default_factory=dict)
@@ -217,6 +219,7 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         tuple(warnings),
         frozenset(session.local_sources),
         frozenset(session.resolved_secrets),
+        session.stand_ins,
         frozenset(session.skipped_contents),
         session.has_encrypted_variables,
         session.read_failures,

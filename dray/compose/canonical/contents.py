@@ -79,9 +79,13 @@ def _needs_stand_in(session: LoadSession, path: KeyPath, entry: MarkedDict) -> b
 
 def _replace_with_stand_in(session: LoadSession, name: str, entry: MarkedDict) -> bytes:
     """Detach a secret from its source, and return a value that stays for the preview's life."""
+    value = hmac.digest(session.request.preview_seed, name.encode(), "sha256")[:16].hex().encode()
+    if path := entry.get("file"):
+        value = session.stand_ins.setdefault(path, value) or value
     for key in ("file", "external", "driver", "driver_opts", "x-dray"):
         entry.pop(key, None)
-    return hmac.digest(session.request.preview_seed, name.encode(), "sha256")[:16].hex().encode()
+    session.resolved_secrets.add(name)
+    return value
 
 
 def _read_content(session: LoadSession, path: KeyPath, entry: MarkedDict) -> bytes | None:

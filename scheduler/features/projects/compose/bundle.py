@@ -6,7 +6,7 @@ import errno
 import posixpath
 import stat
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.commit_builds import CommitBuild, TreeEntry
@@ -46,6 +46,7 @@ class ComposeBundle:
         entries: All files of a commit, from which the cluster builds; empty: it builds nothing.
         preview_label: The project is a preview, with this `DRAY_PREVIEW`; empty: it is not.
         preview_seed: As in `LoadRequest`.
+        production_env_files: Those of a preview's parent.
     """
 
     files: Sequence[ProjectFile]
@@ -66,6 +67,7 @@ class ComposeBundle:
     entries: Sequence[TreeEntry] = field(default=(), repr=False)
     preview_label: str = ""
     preview_seed: bytes = field(default=b"", repr=False)
+    production_env_files: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +81,7 @@ class LoadedBundle:
         shipments: The versions of its local directories.
         bundle: Has their files; set after the load.
         builds: If the bundle has `entries`. `project` has their images as the files name them.
+        stand_ins: As in `Loaded`.
     """
 
     project: ProjectSpec
@@ -87,6 +90,7 @@ class LoadedBundle:
     shipments: tuple[Shipment, ...] = ()
     bundle: ComposeBundle | None = field(default=None, repr=False)
     builds: tuple[CommitBuild, ...] = field(default=(), repr=False)
+    stand_ins: Mapping[str, bytes | None] = field(default_factory=dict, repr=False)
 
 
 class BundleFiles:
@@ -167,6 +171,37 @@ class BundleFiles:
     def read_pieces(self, path: str) -> Iterator[bytes]:
         """Yield a file's content."""
         yield self.files[path].content
+
+
+def hide_production_files(
+    bundle: ComposeBundle, stand_ins: Mapping[str, bytes | None]
+) -> ComposeBundle:
+    """Replace env files and secrets in a preview's bundle, since a service may mount or copy them.
+
+    Args:
+        stand_ins: As in `Loaded`.
+    """
+    if not bundle.preview_label:
+        return bundle
+    own = list(map(posixpath.normpath, bundle.env_files))
+    contents = {file.path: file.content for file in bundle.files}
+    paths = (*contents, *(entry.path for entry in bundle.entries))
+    hidden = {posixpath.relpath(path, ROOT): value for path, value in stand_ins.items()}
+    hidden |= dict.fromkeys(map(posixpath.normpath, bundle.production_env_files))
+    hidden |= dict.fromkeys(path for path in paths if posixpath.basename(path) == ".env")
+    hidden = {path: value for path, value in hidden.items() if path not in own}
+    variables = b"\n".join(contents.get(path, b"") for path in own)
+    files = tuple(
+        replace(file, content=hidden[file.path] or variables) if file.path in hidden else file
+        for file in bundle.files
+    )
+    # A build reads git's objects, so it gets only one of the env files, and no secret's file.
+    last = next((entry for entry in bundle.entries if entry.path in own[-1:]), None)
+    entries = [entry for entry in bundle.entries if entry.path not in hidden]
+    if last is not None:
+        env_files = {path for path, value in hidden.items() if value is None}
+        entries += (replace(last, path=e.path) for e in bundle.entries if e.path in env_files)
+    return replace(bundle, files=files, entries=tuple(entries))
 
 
 def strip_root(text: str) -> str:

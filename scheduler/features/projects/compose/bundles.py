@@ -23,7 +23,12 @@ from dray.scheduler.application.feature import Application, Handlers
 from dray.scheduler.application.rpc import CURRENT_CALL, Routing, Rpc
 from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.writer import request_id_of
-from dray.scheduler.features.projects.compose.bundle import BundleFiles, ComposeBundle, LoadedBundle
+from dray.scheduler.features.projects.compose.bundle import (
+    BundleFiles,
+    ComposeBundle,
+    LoadedBundle,
+    hide_production_files,
+)
 from dray.scheduler.features.projects.compose.loader import BundleLoader
 from dray.scheduler.features.projects.pipeline import pipeline
 from dray.scheduler.features.projects.pipeline.calls import SchedulerCalls
@@ -124,9 +129,8 @@ class BundleHandlers(Handlers):
         )
         loaded = await self._loader.load(bundle, caller, get_deployed)
         submission = dataclasses.replace(loaded.submission, read=loaded.submission.read and read)
-        return dataclasses.replace(
-            loaded, submission=submission, bundle=bundle if loaded.shipments else None
-        )
+        shipped = hide_production_files(bundle, loaded.stand_ins) if loaded.shipments else None
+        return dataclasses.replace(loaded, submission=submission, bundle=shipped)
 
     async def apply(self, loaded: LoadedBundle, call: DeployCall) -> HandlerResult:
         """Run the pipeline, and ship the directories; the reply is an `ApplyProjectResponse`.

@@ -34,6 +34,7 @@ from dray.scheduler.features.projects.compose.bundle import (
     BundleFiles,
     ComposeBundle,
     LoadedBundle,
+    hide_production_files,
     strip_root,
 )
 from dray.scheduler.features.projects.compose.isolation import isolate_preview
@@ -64,6 +65,10 @@ def convert_bundle(
     files = BundleFiles(bundle)
     request, directory = _build_request(bundle, files, resolver)
     loaded = load(request, files, resolver)
+    if bundle.preview_label and isinstance(loaded, Loaded):  # only a load finds these files
+        bundle = hide_production_files(bundle, loaded.stand_ins)
+        files = BundleFiles(bundle)
+        loaded = load(request, files, resolver)
     if isinstance(loaded, Rejected):
         raise _build_error(loaded.problems)
     unbuilt = () if bundle.entries else loaded.builds
@@ -85,7 +90,7 @@ def convert_bundle(
     if refusals := list_other_refusals(resolved):
         raise _build_error(refusals)
     if bundle.preview_label:
-        resolved = isolate_preview(resolved, bundle.preview_label)
+        resolved = isolate_preview(resolved, _list_preview_hosts(loaded.project, bundle, files))
     ignored = (
         _locate_problem(loaded, ("services", build.service, "build"), "this call does not build")
         for build in unbuilt
@@ -109,7 +114,30 @@ def convert_bundle(
         describe_builds(loaded, files, bundle.entries) if bundle.entries and loaded.builds else ()
     )
     positions = dict(_list_positions(loaded.config, ()))
-    return LoadedBundle(project, submission, positions, shipments, builds=builds)
+    return LoadedBundle(
+        project, submission, positions, shipments, builds=builds, stand_ins=loaded.stand_ins
+    )
+
+
+def _list_preview_hosts(
+    project: ProjectSpec, bundle: ComposeBundle, files: BundleFiles
+) -> set[str]:
+    """Return the host names that come from `DRAY_PREVIEW`.
+
+    Production's admin.example.com has the label of the branch admin too, but under any other label.
+    """
+
+    def list_hosts(spec: ProjectSpec) -> set[str]:
+        routes = (route for service in spec.services for route in service.dray.ingress)
+        return {host for route in routes for host in route.hosts if label in host}
+
+    label = bundle.preview_label
+    if not (hosts := list_hosts(project)):
+        return hosts
+    other_label = ("b" if label.startswith("a") else "a") * len(label)
+    other = dataclasses.replace(bundle, variables={**bundle.variables, "DRAY_PREVIEW": other_label})
+    loaded = load(_build_request(other, files, None)[0], files, None)
+    return hosts - list_hosts(loaded.project) if isinstance(loaded, Loaded) else hosts
 
 
 def _build_request(

@@ -5,7 +5,7 @@ What has a harmless equivalent is renamed or dropped. The tenant policy refuses 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from dataclasses import replace
 from typing import Final
 
@@ -21,7 +21,9 @@ from dray.model import (
     NetworkAttachment,
     NetworkSpec,
     ProjectSpec,
+    ResourceLimits,
     ResourceReservations,
+    Security,
     ServiceSpec,
     TaskTemplate,
     VolumeLoss,
@@ -38,16 +40,16 @@ _OOM_SCORE_ADJ: Final = 500  # the kernel kills a preview before production
 _CPU_SHARES: Final = 256  # a quarter of the default
 
 
-def isolate_preview(loaded: Loaded, label: str) -> Loaded:
+def isolate_preview(loaded: Loaded, hosts: Set[str]) -> Loaded:
     """Return the preview of a project whose local paths are resolved, with what it lacks.
 
     Args:
-        label: The value of `DRAY_PREVIEW`.
+        hosts: The host names that are the preview's own.
 
     Raises:
         PermissionDenied: It needs privileges on its node.
     """
-    isolation = _Isolation(loaded.project, label)
+    isolation = _Isolation(loaded.project, hosts)
     project = isolation.build_project()
     refuse_unmet_needs(build_preview_tenant(project.name), find_needs(project, project.name), "use")
     return replace(loaded, project=project, warnings=(*isolation.warnings, *loaded.warnings))
@@ -56,10 +58,10 @@ def isolate_preview(loaded: Loaded, label: str) -> Loaded:
 class _Isolation:
     """Rewrites one project, and collects warnings about changes that a user could notice."""
 
-    def __init__(self, project: ProjectSpec, label: str) -> None:
+    def __init__(self, project: ProjectSpec, hosts: Set[str]) -> None:
         self.warnings: list[Problem] = []
         self._project = project
-        self._label = label
+        self._hosts = hosts
         self._added_volumes: dict[str, VolumeSpec] = {}
 
     def build_project(self) -> ProjectSpec:
@@ -113,6 +115,7 @@ class _Isolation:
             priority=_PRIORITY,
             preempt=False,
             affinities=(),
+            tolerations=(),  # a taint reserves its node for production
             autoscale=None,
             canary=None,
             volume_loss=VolumeLoss.WAIT,
@@ -130,8 +133,8 @@ class _Isolation:
 
     def _convert_routes(self, service: ServiceSpec) -> Iterator[IngressRoute]:
         for route in service.dray.ingress:
-            if self._label in route.host:
-                aliases = tuple(host for host in route.redirect_from if self._label in host)
+            if route.host in self._hosts:
+                aliases = tuple(host for host in route.redirect_from if host in self._hosts)
                 yield replace(route, redirect_from=aliases, certificate="", shared_with=())
             else:
                 self._warn(
@@ -161,25 +164,43 @@ class _Isolation:
         )
 
     def _convert_container(self, container: ContainerSpec, path: str) -> ContainerSpec:
-        def is_safe(part: object) -> bool:
-            return not any(find_needs(part, self._project.name))
-
-        limits = replace(
-            container.limits,
-            cpu_shares=_CPU_SHARES,
-            oom_score_adj=_OOM_SCORE_ADJ,
-            ulimits=tuple(filter(is_safe, container.limits.ulimits)),
-        )
         mounts = (self._convert_mount(mount, path) for mount in container.mounts)
         return replace(
             container,
             mounts=tuple(filter(None, mounts)),
-            limits=limits,
-            logging=container.logging if is_safe(container.logging) else Logging(),
+            limits=self._convert_limits(container.limits),
+            security=self._convert_security(container.security, path),
+            logging=container.logging if self._is_safe(container.logging) else Logging(),
             labels=(),  # by these, proxies and Prometheus would take it for production
             engine_socket=False,
             read_metrics=False,
         )
+
+    def _is_safe(self, part: object) -> bool:
+        return not any(find_needs(part, self._project.name))
+
+    def _convert_limits(self, limits: ResourceLimits) -> ResourceLimits:
+        return replace(
+            limits,
+            cpu_shares=_CPU_SHARES,
+            cpu_rt_period_us=None,
+            cpu_rt_runtime_us=None,
+            oom_kill_disable=False,
+            oom_score_adj=_OOM_SCORE_ADJ,
+            blkio=None,
+            storage_opt=(),
+            ulimits=tuple(filter(self._is_safe, limits.ulimits)),
+        )
+
+    def _convert_security(self, security: Security, path: str) -> Security:
+        """Drop what only tunes most containers, such as MySQL's `cap_add: [SYS_NICE]`."""
+        for key in ("cap_add", "security_opt", "sysctls"):
+            items = getattr(security, key)
+            kept = tuple(i for i in items if self._is_safe(replace(Security(), **{key: (i,)})))
+            if kept != items:
+                self._warn(f"{path}.{key}", "the preview gets only what a tenant may use")
+                security = replace(security, **{key: kept})
+        return replace(security, cgroup_parent="")
 
     def _convert_mount(self, mount: Mount, path: str) -> Mount | None:
         """Replace a node's data directory with a volume, and drop any other of its paths."""
