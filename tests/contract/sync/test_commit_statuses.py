@@ -117,6 +117,17 @@ async def test_each_api_gets_every_outcome_and_no_text_of_the_files(remote, forg
         assert [s["state"] for s in forge.accepted].count(success) == 1
 
 
+async def test_a_commit_that_was_stopped_by_hand_is_no_success(remote, forge):
+    """Its service has converged then, but it has never run."""
+    async with sync_rig(remote) as rig, report(rig):
+        sync = await rig.add(compose(1, **NEVER_CONVERGES), *forge.login)
+        await forge.wait(sync.commit, "pending")
+        await rig.client.scale_services("shop", {"web": 0})
+        status = await forge.wait(sync.commit, "error")
+        assert status["description"] == "the project was changed by hand"
+        assert "success" not in [status["state"] for status in forge.accepted]
+
+
 @pytest.mark.parametrize("status", [403, 307])
 async def test_a_refused_token_is_tried_once_until_the_sync_changes(remote, forge, status):
     """It is no problem of the sync, and a redirect is not followed."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from dray.scheduler.features.sync.core.drift import has_changed_services
 from dray.scheduler.features.sync.core.forges import CommitStatus, Outcome
 from dray.scheduler.features.sync.core.status import describe_sync
 from dray.scheduler.state.core.cluster import ClusterState
@@ -81,6 +82,11 @@ def _describe_head(state: ClusterState, sync: SyncRecord) -> CommitStatus | None
             return cancel_status(sync, "the sync was paused")
         case SyncState.PENDING | SyncState.PROGRESSING:
             return CommitStatus(head, Outcome.PENDING, "deploying")
+        case SyncState.DRIFTED if has_changed_services(state.snapshot, sync):
+            # What runs now says nothing about the commit, so a result that it has stays.
+            has_result = sync.reported and sync.reported.commit == head and not is_open(sync)
+            reason = "the project was changed by hand"
+            return None if has_result else CommitStatus(head, Outcome.CANCELLED, reason)
         case SyncState.SYNCED | SyncState.DRIFTED:
             urls = (route.url for route in iter_project_routes(state.snapshot, sync.project))
             link = min(urls, key=len, default="")

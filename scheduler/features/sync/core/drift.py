@@ -49,6 +49,15 @@ def find_drift(snapshot: Snapshot, sync: SyncRecord) -> list[str]:
     return [*drift, *(f"{name} is not in the repository" for name in sorted(records))]
 
 
+def has_changed_services(snapshot: Snapshot, sync: SyncRecord) -> bool:
+    """Return whether a service of the deployed commit was changed or removed since."""
+    records = services_of(snapshot, sync.project)
+    return any(
+        synced.name not in records or _has_changed(snapshot, synced, records[synced.name])
+        for synced in (sync.deployment.services if sync.deployment else ())
+    )
+
+
 def find_rollbacks(snapshot: Snapshot, sync: SyncRecord) -> list[str]:
     """Return one sentence for each service that was rolled back from the deployed commit."""
     rollbacks = []
