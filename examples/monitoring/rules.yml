@@ -14,24 +14,24 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} cannot be scraped"
 
       - alert: ReplicasMissing
-        expr: dray_service_replicas_desired - dray_service_replicas_ready > 0
+        expr: dray_service_replicas_desired - dray_service_replicas_ready > 0 unless on (project) dray_preview
         for: 15m
         annotations:
           summary: "{{ $labels.project }}/{{ $labels.service }} lacks {{ $value }} replicas"
 
       - alert: FrequentRestarts
-        expr: sum by (project, service) (increase(dray_task_restarts_total[1h])) > 5
+        expr: sum by (project, service) (increase(dray_task_restarts_total[1h])) > 5 unless on (project) dray_preview
         annotations:
           summary: "{{ $labels.project }}/{{ $labels.service }} keeps restarting"
 
       - alert: MemoryNearLimit
-        expr: container_memory_working_set_bytes / (container_spec_memory_limit_bytes > 0) > 0.9
+        expr: container_memory_working_set_bytes / (container_spec_memory_limit_bytes > 0) > 0.9 unless on (project) dray_preview
         for: 10m
         annotations:
           summary: "{{ $labels.name }} uses {{ $value | humanizePercentage }} of its memory limit"
 
       - alert: CpuThrottled
-        expr: rate(container_cpu_cfs_throttled_periods_total[5m]) / rate(container_cpu_cfs_periods_total[5m]) > 0.5
+        expr: rate(container_cpu_cfs_throttled_periods_total[5m]) / rate(container_cpu_cfs_periods_total[5m]) > 0.5 unless on (project) dray_preview
         for: 15m
         annotations:
           summary: "{{ $labels.name }} is held back by its CPU limit"
@@ -43,7 +43,7 @@ groups:
           summary: "the disk of {{ $labels.node }} will be full within a day"
 
       - alert: JobFailed
-        expr: dray_job_last_run_exit_code != 0
+        expr: dray_job_last_run_exit_code != 0 unless on (project) dray_preview
         annotations:
           summary: "the last run of {{ $labels.project }}/{{ $labels.service }} failed"
 

@@ -5,9 +5,12 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.commit_builds import TreeEntry
 from dray.errors import AlreadyExists, FailedPrecondition, PermissionDenied, Unavailable
 from dray.images import project_image_name
 from dray.model import MountKind, ProjectSpec, ServiceKey
+from dray.scheduler.features.projects.compose.bundle import ComposeBundle
+from dray.scheduler.features.projects.compose.conversion import convert_bundle
 from dray.scheduler.features.sync.git import Repository
 from dray.scheduler.features.sync.previews import loops
 from dray.scheduler.features.sync.previews.core import branches, removal
@@ -22,6 +25,7 @@ from dray.scheduler.store.core.volume_records import ProtectionRecord
 from dray.scheduler.store.interface import Put
 from dray.utils.backoff import Backoff
 from dray.views import (
+    ProjectFile,
     ProtectionDefaults,
     Role,
     StorageAnswer,
@@ -92,6 +96,9 @@ async def test_production_file_gives_a_preview_that_shares_nothing(remote):
         "container_name": "shop-web",
         "env_file": [".env", "prod.env"],
         "ports": ["8080:80"],
+        "cap_add": ["CHOWN", "SYS_NICE"],
+        "sysctls": {"net.ipv6.conf.all.disable_ipv6": 1},
+        "oom_kill_disable": True,
         "labels": {"traefik.enable": "true"},
         "networks": {"edge": {}},
         "secrets": ["file", "variable"],
@@ -100,6 +107,8 @@ async def test_production_file_gives_a_preview_that_shares_nothing(remote):
             "/srv/uploads:/uploads",
             "/etc/letsencrypt:/tls:ro",
             "./.env:/app/.env:ro",
+            "./prod.env:/app/prod.env:ro",
+            "./password.txt:/app/password:ro",
         ],
         "x-dray": {
             "priority": 10,
@@ -136,6 +145,10 @@ async def test_production_file_gives_a_preview_that_shares_nothing(remote):
         assert (record.spec.ports, task.container.labels, task.container_name) == ((), (), "")
         assert task.networks[0].aliases == ("shop-web",)
         assert MountKind.BIND not in {mount.kind for mount in task.container.mounts}
+        assert (task.container.security.cap_add, task.container.security.sysctls) == (
+            ("CHOWN",),
+            (),
+        )
         assert record.spec.dray.priority < 0
         assert record.has_project_image
         parts = (*project.spec.volumes, *project.spec.networks, *project.spec.secrets)
@@ -155,17 +168,50 @@ async def test_production_file_gives_a_preview_that_shares_nothing(remote):
         assert resolve_defaults(protected, name) == ProtectionDefaults()
 
 
+def test_builds_and_directories_get_no_file_of_production():
+    """A build's secret has the preview's value, although the file that it names is gone."""
+    web = {
+        "build": {"context": ".", "secrets": ["key"]},
+        "env_file": "config/production.env",
+        "volumes": ["./config:/config:ro"],
+    }
+    texts = compose(1, top={"secrets": {"key": {"file": "config/key"}}}, **web) | {
+        "Dockerfile": "FROM scratch\nCOPY . .\n",
+        "config/key": "live-key",
+        "config/production.env": "A=live-value",
+        "preview.env": "A=test-value",
+    }
+    bundle = ComposeBundle(
+        [ProjectFile(path, text.encode()) for path, text in texts.items()],
+        project_name="shop--x",
+        env_files=("preview.env",),
+        entries=[TreeEntry(path, "100644", blob_id=text) for path, text in texts.items()],
+        preview_label="x",
+        preview_seed=b"seed",
+    )
+    loaded = convert_bundle(bundle, ProjectSpec)
+    (build,), (secret,) = loaded.builds, loaded.project.secrets
+    assert [variable.value for variable in build.step.variables] == [secret.content]
+    blobs = {entry.path: entry.blob_id for entry in build.entries}
+    assert (blobs.get("config/key"), blobs["config/production.env"]) == (None, "A=test-value")
+    assert {config.content for config in loaded.project.configs} == {
+        secret.content,
+        b"A=test-value",
+    }
+
+
 async def test_branch_cannot_ask_for_more(remote):
     """An admin's sync confines its previews too, and so does an admin's own command."""
     async with sync_rig(remote) as rig:
-        await rig.add(SITE, previews=("*",))
+        site = {"ingress": [{"host": "x.example.com", "port": 80}]}
+        await rig.add(compose(1, **{"x-dray": site}), previews=("*",))
         await git(rig, "checkout", "-b", "x")
         top = {
             "volumes": {"data": {"external": True, "name": "shop_data"}},
             "secrets": {"key": {"external": True, "name": "shop_key"}},
         }
         mounts = ["data:/data", "/var/run/docker.sock:/var/run/docker.sock"]
-        await rig.commit(compose(2, top=top, secrets=["key"], volumes=mounts))
+        await rig.commit(compose(2, top=top, secrets=["key"], volumes=mounts, **{"x-dray": site}))
         (preview,) = await settle(rig, "shop--x")
         assert preview.state is SyncState.SYNCED, preview.problems
         spec = rig.snapshot.projects["shop--x"].spec
@@ -173,13 +219,13 @@ async def test_branch_cannot_ask_for_more(remote):
         assert names == [("shop--x_shop_data", False), ("shop--x_shop_key", False)]
         web = rig.snapshot.services[ServiceKey("shop--x", "web")].spec
         assert [mount.source for mount in web.task.container.mounts] == ["data"]
+        assert web.dray.ingress == ()  # the name has the label, but not from the variable
 
-        route = {
-            "ingress": [{"host": "www.example.com", "path": "/pay", "port": 80}]
-        }  # it contains the label "x"
+        host = "${DRAY_PREVIEW}.example.com"
+        route = {"ingress": [{"host": host, "path": "/pay", "port": 80}]}
         for keys_of_web, cause in (
             ({"privileged": True}, "a preview may not use: services.web.privileged"),
-            ({"x-dray": route}, "www.example.com belongs to another project"),
+            ({"x-dray": route}, "x.example.com belongs to another project"),
         ):
             await rig.commit(compose(3, **keys_of_web))
             head = await git(rig, "rev-parse", "HEAD")
@@ -344,6 +390,23 @@ async def test_removal_waits_for_a_node_that_is_down(remote, monkeypatch):
         await rig.begin_term()
         await wait_until(rig, lambda: not rig.snapshot.syncs)
         assert removed == [name]
+
+
+async def test_node_that_is_down_does_not_fill_the_limit(remote, monkeypatch):
+    """At the cluster's limit, a removal leaves its images to that node."""
+
+    async def ask_absent(*_):
+        raise Unavailable("the node is down")
+
+    monkeypatch.setattr(branches, "PREVIEWS_MAX", 1)
+    monkeypatch.setattr(loops, "ask_node", ask_absent)
+    async with sync_rig(remote) as rig, run_in_background(delete_removed_projects(rig)):
+        await rig.add(SITE, previews=("*",))
+        await git(rig, "branch", "x")
+        await settle(rig, "shop--x")
+        await rig.made.register(a_node(1))
+        await git(rig, "branch", "-D", "x")
+        assert await settle(rig) == ()
 
 
 async def test_user_needs_the_right_to_the_previews(remote, https):

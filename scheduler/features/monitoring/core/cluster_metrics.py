@@ -28,6 +28,7 @@ _PROBLEMS: Final = MetricSpec(
     "dray_problems", "Number of problems that have lasted long enough for an alert."
 )
 _NODE_READY: Final = MetricSpec("dray_cluster_node_ready", "1 while a node is ready.", ("node",))
+_PREVIEW: Final = MetricSpec("dray_preview", "1 for each project that is a preview.", ("project",))
 _DESIRED: Final = MetricSpec(
     "dray_service_replicas_desired",
     "Replicas that should run, without those that have completed or are scaled to zero.",
@@ -78,7 +79,7 @@ _CLUSTER_BACKUP: Final = MetricSpec(
 )
 
 METRICS: Final = (
-    *(_PROBLEM, _PROBLEMS, _NODE_READY, _DESIRED, _READY, _UNKNOWN),
+    *(_PROBLEM, _PROBLEMS, _NODE_READY, _PREVIEW, _DESIRED, _READY, _UNKNOWN),
     *(_JOB_TASKS, _RUN_ENDED, _RUN_EXIT_CODE, _RUN_DURATION, _RUN_SUCCEEDED),
     *(_BACKUP_SUCCEEDED, _BACKUP_FAILURES, _BACKUP_VERIFIED, _CLUSTER_BACKUP),
 )
@@ -91,10 +92,12 @@ def list_cluster_samples(state: ClusterState, problems: Iterable[Problem]) -> li
     lasting = [problem for problem in problems if not problem.ended_unix_s]
     ready = {record.node_id for record in state.ready_nodes()}
     nodes = state.snapshot.nodes.values()
+    previews = filter(state.snapshot.is_preview, state.snapshot.syncs)
     return [
         *(Sample(_PROBLEM, (item.kind, item.project, item.subject), 1) for item in lasting),
         Sample(_PROBLEMS, (), len(lasting)),
         *(Sample(_NODE_READY, (node.name,), int(node.node_id in ready)) for node in nodes),
+        *(Sample(_PREVIEW, (project,), 1) for project in previews),
         *_list_service_samples(state),
         *_list_run_samples(state.snapshot),
         *_list_backup_samples(state.snapshot),

@@ -1,7 +1,7 @@
 """Decides whether drained nodes may be switched off.
 
 Drains take turns in the order of their commits. A node that was drained earlier may go down at any
-moment until it is activated, so it counts as down.
+moment until it is activated, so it counts as down. A branch's preview never holds a node up.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ def check_drain(
     """
     ((name, nodes),) = base.domains.items()
     risks = yield from predict_risks(base)
+    risks = [risk for risk in risks if not base.snapshot.is_preview(risk.project)]
     loss = yield from plan_loss(base, name, nodes)
     movable = loss.restarted
     if loss.no_leader or loss.without_image:  # until the shutdown, both are there
@@ -119,6 +120,7 @@ def _list_unfinished_moves(
             )
             if is_ending or is_moving or base.is_serving_without(slot, nodes):
                 slots.append(slot)
+        slots = [slot for slot in slots if not base.snapshot.is_preview(slot.project)]
         busy.update(service_display_name(slot.service_key) for slot in slots)
         busy.update(f"volume {name}" for name in list_movable_volumes(base.snapshot, node_id))
     if busy:
@@ -130,6 +132,8 @@ def _list_unproven_moves(base: Baseline, nodes: Set[NodeId]) -> Iterator[str]:
     context = base.context
     moved = dict(_list_moved_slots(base, nodes)) | dict(_list_promoted_slots(base, nodes))
     for slot, node_id in sorted(moved.items()):
+        if base.snapshot.is_preview(slot.project):
+            continue
         name, node_name = service_display_name(slot.service_key), context.node_name(node_id)
         held = context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, ())
         items = [item for item in held if item.node_id not in nodes and not item.task.stop]
@@ -209,6 +213,8 @@ def _list_absent_peers(
     """Yield the members and replicas elsewhere that the tasks which stay must wait for."""
     away = nodes | earlier
     for key in sorted({slot.service_key for slot in staying}):
+        if base.snapshot.is_preview(key.project):
+            continue
         member_set = find_set(base.snapshot, key)
         keys = member_set.services if member_set else (key,)
         peers = [item for k in keys for item in base.list_tasks(k) if item.node_id not in nodes]

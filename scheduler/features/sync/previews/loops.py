@@ -163,7 +163,9 @@ class PreviewRemover:
             await asyncio.gather(
                 *map(self._remove_images, snapshot.nodes.keys() - self._clean_nodes)
             )
-            if not snapshot.nodes.keys() <= self._clean_nodes:
+            # Images must not keep new branches waiting; a node drops them when its disk fills.
+            may_wait = branches.count_free_previews(mirror.snapshot) > 0
+            if may_wait and not snapshot.nodes.keys() <= self._clean_nodes:
                 return False
         snapshot = mirror.snapshot
         if snapshot.syncs.get(project) != sync:

@@ -64,6 +64,11 @@ def list_previews(snapshot: Snapshot, parent: str) -> list[SyncRecord]:
     return [sync for sync in syncs if sync.preview and sync.preview.parent == parent]
 
 
+def count_free_previews(snapshot: Snapshot) -> int:
+    """Return how many more previews the cluster may have."""
+    return PREVIEWS_MAX - sum(sync.preview is not None for sync in snapshot.syncs.values())
+
+
 def is_obsolete(snapshot: Snapshot, sync: SyncRecord) -> bool:
     """Return whether a sync is a preview that is to be removed, by itself or with its parent."""
     origin = sync.preview
@@ -169,8 +174,7 @@ def plan_previews(
             yield _inherit_settings(old, parent, branch.name)
         elif old.head_commit != branch.commit and (branch not in stored or _is_idle(old)):
             yield replace(old, requested_run=old.requested_run + 1)
-    total = sum(sync.preview is not None for sync in snapshot.syncs.values())
-    free = min(parent.spec.previews_max - count, PREVIEWS_MAX - total)
+    free = min(parent.spec.previews_max - count, count_free_previews(snapshot))
     leaving = {sync.spec.branch: sync for sync in previews}
     taken: set[str] = set()
     for name in wanted if parent.spec.previews else ():
@@ -198,7 +202,7 @@ def _describe_waiting(snapshot: Snapshot, parent: SyncRecord, now_unix_s: float)
     waiting = [b.name for b in _list_active_branches(parent, now_unix_s) if b.name not in live]
     if len(live) >= parent.spec.previews_max:
         reason = f"the limit of {parent.spec.previews_max} is reached (--max-previews)"
-    elif sum(sync.preview is not None for sync in snapshot.syncs.values()) >= PREVIEWS_MAX:
+    elif count_free_previews(snapshot) <= 0:
         reason = f"the cluster has {PREVIEWS_MAX} previews"
     else:
         reason = "another project, or an earlier preview, still has the name"

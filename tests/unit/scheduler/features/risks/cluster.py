@@ -22,8 +22,10 @@ from dray.scheduler.features.risks.core.rehearsal import run_steps
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.store.core.keys import drain_key
-from dray.scheduler.store.core.records import ProjectRecord, VolumePin
+from dray.scheduler.store.core.preview_records import PREVIEW_LABEL, PreviewOrigin
+from dray.scheduler.store.core.records import ProjectRecord, SyncRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.views import SyncSpec
 from tests.support.builders import (
     CountingIds,
     a_container,
@@ -46,7 +48,7 @@ class Cluster:
         self.tasks = {number: [] for number in self.zones}
         self.records, self.volumes, self.drained = [], [], []
         self.drains, self.usage, self.protection = {}, {}, None
-        self.databases, self.job_verdicts = {}, {}
+        self.databases, self.job_verdicts, self.is_preview = {}, {}, False
         self.entry, self.floating, self.dns_zones = None, {}, {}
         self.public_addresses = {n: f"203.0.113.{n}" for n in self.zones}
         self.pins, self.attempts, self.conditions = {}, {}, {}
@@ -96,6 +98,12 @@ class Cluster:
             protection=self.protection,
             mod_revisions={drain_key(node_id(n)): turn for turn, n in enumerate(self.drained, 1)},
         )
+        if self.is_preview:
+            sync = SyncRecord("shop", SyncSpec(""), 1, preview=PreviewOrigin("site", "x"))
+            spec = replace(snapshot.projects["shop"].spec, labels=(PREVIEW_LABEL,))
+            snapshot = replace(
+                snapshot, syncs={"shop": sync}, projects={"shop": ProjectRecord(spec)}
+            )
         reports = {
             node_id(n): NodeObservation(
                 self.conditions.get(n, NodeCondition.READY),

@@ -61,3 +61,13 @@ def test_a_drain_records_the_slots_that_are_not_failing():
         snapshot, node_id(1), change, WriteContext("", NOW_S), ObservedState(attempts=attempts)
     )
     assert draft.operations[-1].value == b"shop/web/1 shop/web/3"
+
+
+@pytest.mark.parametrize(("has_data", "verdict"), [(True, "refused"), (False, "wait")])
+def test_a_preview_holds_no_node_up(has_data, verdict):
+    """A rolling reboot would stop at an outage that it has not announced."""
+    cluster = Cluster().run("db", 1, data=has_data)
+    cluster.drained = [1]
+    assert cluster.judge(1) == verdict
+    cluster.is_preview = True
+    assert cluster.judge(1) == "safe"
