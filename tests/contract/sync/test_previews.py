@@ -41,6 +41,29 @@ from tests.support.builders import a_node
 pytestmark = pytest.mark.usefixtures("loader_in_thread", "long_timeouts")
 ROUTE = {"ingress": [{"host": "${DRAY_PREVIEW:-www}.example.com", "port": 80}]}
 SITE = compose(1, **{"x-dray": ROUTE})
+PRODUCTION_WEB = {
+    "container_name": "shop-web",
+    "env_file": [".env", "prod.env"],
+    "ports": ["8080:80"],
+    "cap_add": ["CHOWN", "SYS_NICE"],
+    "sysctls": {"net.ipv6.conf.all.disable_ipv6": 1},
+    "oom_kill_disable": True,
+    "labels": {"traefik.enable": "true"},
+    "networks": {"edge": {}},
+    "secrets": ["file", "variable"],
+    "volumes": [
+        "data:/data",
+        "/srv/uploads:/uploads",
+        "/etc/letsencrypt:/tls:ro",
+        "./.env:/app/.env:ro",
+        "./prod.env:/app/prod.env:ro",
+        "./password.txt:/app/password:ro",
+    ],
+    "x-dray": {
+        "priority": 10,
+        "ingress": [{"host": "${DOMAIN}", "port": 80}, {"host": "api.example.com", "port": 80}],
+    },
+}
 
 
 @pytest.fixture(autouse=True)
@@ -91,36 +114,13 @@ async def delete_removed_projects(rig):
 
 
 async def test_production_file_gives_a_preview_that_shares_nothing(remote):
-    """Each of these would lead to production's data, secrets or visitors."""
-    web = {
-        "container_name": "shop-web",
-        "env_file": [".env", "prod.env"],
-        "ports": ["8080:80"],
-        "cap_add": ["CHOWN", "SYS_NICE"],
-        "sysctls": {"net.ipv6.conf.all.disable_ipv6": 1},
-        "oom_kill_disable": True,
-        "labels": {"traefik.enable": "true"},
-        "networks": {"edge": {}},
-        "secrets": ["file", "variable"],
-        "volumes": [
-            "data:/data",
-            "/srv/uploads:/uploads",
-            "/etc/letsencrypt:/tls:ro",
-            "./.env:/app/.env:ro",
-            "./prod.env:/app/prod.env:ro",
-            "./password.txt:/app/password:ro",
-        ],
-        "x-dray": {
-            "priority": 10,
-            "ingress": [{"host": "${DOMAIN}", "port": 80}, {"host": "api.example.com", "port": 80}],
-        },
-    }
+    """Each of its keys would lead to production's data, secrets or visitors."""
     top = {
         "volumes": {"data": {"name": "shop-data"}},
         "networks": {"edge": {"name": "edge"}},
         "secrets": {"file": {"file": "password.txt"}, "variable": {"environment": "TOKEN"}},
     }
-    files = compose(1, top=top, **web) | {
+    files = compose(1, top=top, **PRODUCTION_WEB) | {
         ".env": "DOMAIN=shop.example.com\nTOKEN=live-token\n",
         "prod.env": "DATABASE=live-database\n",
         "password.txt": "live-password",

@@ -194,13 +194,18 @@ class _Isolation:
 
     def _convert_security(self, security: Security, path: str) -> Security:
         """Drop what only tunes most containers, such as MySQL's `cap_add: [SYS_NICE]`."""
+        is_safe, options = self._is_safe, security.security_opt
+        kept = replace(
+            security,
+            cap_add=tuple(name for name in security.cap_add if is_safe(Security(cap_add=(name,)))),
+            security_opt=tuple(text for text in options if is_safe(Security(security_opt=(text,)))),
+            sysctls=tuple(pair for pair in security.sysctls if is_safe(Security(sysctls=(pair,)))),
+            cgroup_parent="",
+        )
         for key in ("cap_add", "security_opt", "sysctls"):
-            items = getattr(security, key)
-            kept = tuple(i for i in items if self._is_safe(replace(Security(), **{key: (i,)})))
-            if kept != items:
+            if getattr(kept, key) != getattr(security, key):
                 self._warn(f"{path}.{key}", "the preview gets only what a tenant may use")
-                security = replace(security, **{key: kept})
-        return replace(security, cgroup_parent="")
+        return kept
 
     def _convert_mount(self, mount: Mount, path: str) -> Mount | None:
         """Replace a node's data directory with a volume, and drop any other of its paths."""
