@@ -111,24 +111,27 @@ class CommitImages:
         """Return those of some built images that have to be built again.
 
         A new build may replace containers, so a deployed image is lost only if every node that may
-        be up has responded.
+        be up has responded. Nodes load it from a backup; a forced run passes over a damaged one.
         """
         if not references:
             return []
         await self._read_nodes()
         findings = start_findings(self._nodes, [self._sync.build.node] if self._sync.build else [])
-
-        deployed = rules.list_deployed_references(
-            self._environment.mirror.snapshot, self._sync.project
-        )
+        records = services_of(self._environment.mirror.snapshot, self._sync.project)
+        deployed = {record.spec.pinned_image.reference: name for name, record in records.items()}
         up_count = sum(node.condition is not NodeCondition.DOWN for node in self._nodes)
 
         def is_lost(reference: str) -> bool:
             names = [self._name_on_nodes(reference)]
             if findings.find_holders(names)[0]:
                 return False
-            responses = findings.find_images(names, findings.platforms)
-            return reference not in deployed or 0 < len(responses) == up_count
+            if reference not in deployed:
+                return True
+            if not 0 < len(findings.find_images(names, findings.platforms)) == up_count:
+                return False
+            return is_forced(self._sync) or not findings.may_be_saved(
+                deployed[reference], reference
+            )
 
         def rule() -> list[str]:
             return list(filter(is_lost, references))

@@ -5,6 +5,8 @@ import contextlib
 import json
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,11 +17,13 @@ from dray.scheduler.features.images.cleanup import ImageCleanup
 from dray.scheduler.features.images.feature import ImageHandlers
 from dray.scheduler.features.sync.core.status import list_sync_symptoms
 from dray.scheduler.features.sync.worker import SyncWorker
+from dray.scheduler.features.volumes.core.backups.images import list_needed_images
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import build_log_key, volume_key
+from dray.scheduler.store.core.keys import backup_target_key, build_log_key, volume_key
 from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.scheduler.store.interface import Put
-from dray.views import BuildState, ImageInfo, Role, SyncState, User
+from dray.views import BackupTargetSpec, BuildState, ImageInfo, Role, SyncState, User
 from tests.contract.client.rig import DEADLINE_S, FakeRelay
 from tests.contract.sync.rig import sync_rig
 from tests.support.builders import a_node, node_id
@@ -196,6 +200,41 @@ async def test_a_deployed_image_is_built_again_only_if_all_nodes_lack_it(remote)
         nodes.is_silent = False
         await rig.run()
         assert nodes.take_built() == ["web"]
+
+
+async def test_an_image_that_a_backup_has_is_built_again_only_by_force(remote):
+    """After a restore no node has any image, and a new build may differ from the one that ran."""
+    files = {"compose.yaml": "services: {web: {build: web}, db: {build: db}}", "db/Dockerfile": "#"}
+    async with build_rig(remote) as (rig, nodes):
+        await rig.add(WEB | files)
+        target = BackupTargetRecord("s3", BackupTargetSpec("s3://bucket"))
+        await rig.made.write(Put(backup_target_key("s3"), encode(target)))
+        saved = {image.name for image in list_needed_images(rig.snapshot)}
+        assert saved == nodes.images
+        backups = SimpleNamespace(list_names=AsyncMock(return_value=saved))
+        rig.made.first.environment.transfers.images.backups = backups
+        nodes.images.clear()
+        nodes.take_built()
+        await rig.run()
+        assert nodes.take_built() == []
+        sync = await rig.push({"web/app": "2"})
+        assert (nodes.take_built(), sync.commit) == (["web"], sync.head_commit)
+        await rig.run(force=True)
+        assert nodes.take_built() == ["db"]
+
+
+async def test_a_revert_to_an_earlier_build_lasts_until_the_project_changes(remote):
+    """A commit that reverts the change in git too needs no build."""
+    async with build_rig(remote) as (rig, nodes):
+        await rig.add(WEB)
+        first = rig.images
+        await rig.push({"web/app": "2"})
+        nodes.take_built()
+        await rig.client.revert_project("shop", to_release=1)
+        assert (await rig.push({"README": "text"})).state is SyncState.ROLLED_BACK
+        assert rig.images == first
+        assert (await rig.push({"web/app": "1"})).state is SyncState.SYNCED
+        assert (rig.images, nodes.take_built()) == (first, [])
 
 
 async def test_a_lost_image_undoes_no_change_by_hand(remote):
