@@ -347,10 +347,8 @@ class LogQuery:
         since_unix_ns: Only lines after this time; None: from the start.
         until_unix_ns: Only lines up to this time; None: to the end.
         tail_lines: Only so many of the last existing lines; None: all. Applied before the times.
-        last_lines: The reader needs only so many of the last lines within the times, so earlier
-            ones may be left out; None: it needs all.
-        find_lines: Returns the indexes of a text's lines that the reader needs, so others may be
-            left out; `last_lines` counts only these. It is called in a thread. None: it needs all.
+        last_lines: All but so many of the last matching lines within the times may be left out.
+        find_lines: Returns the indexes of a text's matching lines; the others may be left out.
     """
 
     follow: bool = False

@@ -114,7 +114,7 @@ def search_records(path: str, query: LogQuery, *, is_tty: bool) -> Iterator[list
             if len(files) != 1 + len(glob.glob(f"{glob.escape(path)}.*")):
                 return
             blocks = _locate_blocks(files, query)
-        except OSError:
+        except OSError:  # not readable from here, so the caller asks the engine
             return
         yield []
         last = blocks[-1] if blocks else None
