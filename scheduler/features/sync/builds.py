@@ -224,7 +224,8 @@ class CommitImages:
                     images[image.image] = image
         trusted = rules.list_deployed_references(state.snapshot, self._sync.project)
         trusted -= rules.list_awaited_images(state, self._sync)
-        doubted = {image.reference for image in images.values()} - trusted
+        references = {image.reference for image in images.values()}
+        doubted = references if is_forced(self._sync) else references - trusted
         for reference in doubted:
             self._protect(reference)
         lost = await self.list_lost(doubted)

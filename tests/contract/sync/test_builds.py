@@ -202,6 +202,20 @@ async def test_a_deployed_image_is_built_again_only_if_all_nodes_lack_it(remote)
         assert nodes.take_built() == ["web"]
 
 
+async def test_the_lost_image_of_a_job_is_built_for_its_run_or_by_force(remote):
+    """The job itself has no task that could wait for it."""
+    job = "services: {web: {build: web, x-dray: {schedule: never}}}"
+    async with build_rig(remote) as (rig, nodes):
+        await rig.add(WEB | {"compose.yaml": job})
+        for force in (True, False):
+            nodes.images.clear()
+            nodes.take_built()
+            if not force:
+                await rig.client.run_service("shop", "web")
+            await rig.run(force=force)
+            assert nodes.take_built() == ["web"]
+
+
 async def test_an_image_that_a_backup_has_is_built_again_only_by_force(remote):
     """After a restore no node has any image, and a new build may differ from the one that ran."""
     files = {"compose.yaml": "services: {web: {build: web}, db: {build: db}}", "db/Dockerfile": "#"}

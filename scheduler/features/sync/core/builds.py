@@ -55,12 +55,14 @@ def list_deployed_references(snapshot: Snapshot, project: str) -> set[str]:
 
 
 def list_awaited_images(state: ClusterState, sync: SyncRecord) -> set[str]:
-    """Return the references of the sync's images whose services have not converged."""
+    """Return the references of the sync's images whose services or runs have not converged."""
     built, names = {image.reference for image in sync.images}, _list_synced_services(sync)
+    built &= list_deployed_references(state.snapshot, sync.project)  # a run may have an older one
     return {
         reference
-        for name, record in services_of(state.snapshot, sync.project).items()
-        if name in names and (reference := record.spec.pinned_image.reference) in built
+        for name, record in services_of(state.snapshot, sync.project, with_runs=True).items()
+        if (record.spec.dray.run.job if record.spec.dray.run else name) in names
+        if (reference := record.spec.pinned_image.reference) in built
         if not state.service_view(record).is_converged
     }
 
