@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
 from dray.cli.base.arguments import (
-    format_time_ns,
     parse_past_time,
     parse_past_time_ns,
     reports_as_compose,
@@ -32,6 +31,7 @@ from dray.cli.base.targets import (
     read_variables,
     resolve_project,
 )
+from dray.cli.base.times import format_time_ns
 from dray.errors import DrayError, NotFound, UsageError
 from dray.utils.terminal_text import get_raw_stream
 lazy from dray.cli.workflows.services.selection import fetch_services, list_pre_start_steps

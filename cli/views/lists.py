@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.encryption_and_nat import describe_paths, paths_to_json
@@ -273,7 +273,7 @@ class EventsView:
             ("TIME" if self.shows_times else "AGE", "LEVEL", "SUBJECT", "WHAT"),
             tuple(
                 (
-                    time.strftime("%b %d %H:%M:%S", time.localtime(event.unix_s))
+                    f"{datetime.fromtimestamp(event.unix_s, UTC).astimezone():%b %d %H:%M:%S}"
                     if self.shows_times
                     else format_age(event.unix_s, self.now_s),
                     enum_name(event.level),

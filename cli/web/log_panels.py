@@ -7,7 +7,7 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from dray.cli.base.arguments import format_time_ns
+from dray.cli.base.times import format_time_ns
 from dray.cli.dashboard.page_loaders import PageDataSources, build_log_page
 from dray.cli.views.log_lines import LogLineDecoder
 from dray.cli.web.panel_values import Values, get_objects

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
@@ -93,7 +93,7 @@ def draw_graph_page(page: GraphPage, width: int, height: int) -> list[Line]:
 
 
 def _format_time(unix_s: float) -> str:
-    return time.strftime("%a %d %H:%M", time.localtime(unix_s))
+    return f"{datetime.fromtimestamp(unix_s, UTC).astimezone():%a %d %H:%M}"
 
 
 def _describe_graph(graph: Graph, columns: _Columns) -> Line:

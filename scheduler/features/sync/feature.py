@@ -12,10 +12,10 @@ from typing import Final, TypeAlias
 from dray.model import StoreRevision
 from dray.scheduler.application.feature import Daemon, Feature, LeadingDaemon, Loops
 from dray.scheduler.features.sync.core.changes import SYNCS_MAX
+from dray.scheduler.features.sync.core.previews import branches
 from dray.scheduler.features.sync.core.status import list_sync_symptoms
 from dray.scheduler.features.sync.handlers import SyncHandlers
-from dray.scheduler.features.sync.previews.core import branches
-from dray.scheduler.features.sync.previews.loops import BranchFollower, PreviewRemover
+from dray.scheduler.features.sync.previews import BranchFollower, PreviewRemover
 from dray.scheduler.features.sync.statuses import StatusReporter
 from dray.scheduler.features.sync.webhooks import WebhookServer
 from dray.scheduler.features.sync.worker import SyncContext, SyncWorker

@@ -28,6 +28,7 @@ from dray.scheduler.features.projects.compose.bundles import BundleHandlers, for
 from dray.scheduler.features.projects.pipeline.pipeline import DeployCall
 from dray.scheduler.features.sync.core import changes
 from dray.scheduler.features.sync.core.build_log import BuildLog
+from dray.scheduler.features.sync.core.previews.branches import check_deployable
 from dray.scheduler.features.sync.core.release import (
     MigrationRunning,
     Release,
@@ -45,8 +46,7 @@ from dray.scheduler.features.sync.core.updates import (
     merge_sync,
 )
 from dray.scheduler.features.sync.git import check_programs
-from dray.scheduler.features.sync.previews.core.branches import check_deployable
-from dray.scheduler.features.sync.previews.core.inputs import build_preview_bundle
+from dray.scheduler.features.sync.preview_inputs import build_preview_bundle
 from dray.scheduler.features.sync.storage import read_credentials
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.build_records import BuildLogRecord

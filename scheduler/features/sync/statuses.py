@@ -33,9 +33,9 @@ from dray.scheduler.features.sync.core.forges import (
     build_request,
     list_apis,
 )
+from dray.scheduler.features.sync.core.previews.branches import is_obsolete
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
 from dray.scheduler.features.sync.git import resolve_host
-from dray.scheduler.features.sync.previews.core.branches import is_obsolete
 from dray.scheduler.features.sync.storage import read_credentials, update_sync
 from dray.scheduler.features.sync.worker import SyncContext
 from dray.scheduler.store.core.records import SyncRecord

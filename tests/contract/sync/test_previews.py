@@ -11,9 +11,9 @@ from dray.images import project_image_name
 from dray.model import MountKind, ProjectSpec, ServiceKey
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle
 from dray.scheduler.features.projects.compose.conversion import convert_bundle
+from dray.scheduler.features.sync import previews as loops
+from dray.scheduler.features.sync.core.previews import branches, removal
 from dray.scheduler.features.sync.git import Repository
-from dray.scheduler.features.sync.previews import loops
-from dray.scheduler.features.sync.previews.core import branches, removal
 from dray.scheduler.planning.reconcile.actions import DeleteProject
 from dray.scheduler.planning.reconcile.data.protection import resolve_defaults
 from dray.scheduler.planning.round.transactions import _operations_for_change

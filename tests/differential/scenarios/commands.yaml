@@ -192,6 +192,7 @@ listings-describe-the-cluster:
     - {do: compose images --format table | grep -c NODES, differs: {listings-describe-the-cluster: [exit, stdout]}}
     - {do: compose ps --format json | grep -c '"Service"', differs: {listings-describe-the-cluster: [exit, stdout]}}
     - {do: timeout 10 compose events --since 1m >/dev/null, differs: {events-end: [exit]}}
+    - timeout 10 compose events --since 2m --until 1m >/dev/null
     - do: "echo 'services: {a: {image: a, ports: [\"80:80\"]}}' | compose -f - config"
       differs: {config-orders-keys-differently: [stdout]}
 

@@ -38,8 +38,8 @@ from dray.scheduler.features.credentials.core import deploy_keys
 from dray.scheduler.features.credentials.deploy_keys import _OIDC_SESSION_TTL_S
 from dray.scheduler.features.history.core import recorder, retention
 from dray.scheduler.features.sync.core import build_log, changes, release, tree
+from dray.scheduler.features.sync.core.previews import branches
 from dray.scheduler.features.sync.git import GitLimits
-from dray.scheduler.features.sync.previews.core import branches
 from dray.scheduler.leader.store_maintenance import COMPACTION_INTERVAL_S, HISTORY_RETENTION_S
 from dray.scheduler.nodes.relays import RELAYS_MAX
 from dray.scheduler.planning.reconcile.jobs import RUN_HISTORY_MAX

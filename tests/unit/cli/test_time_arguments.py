@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from dray.cli.app import main
-from dray.cli.base.arguments import parse_time
+from dray.cli.base.times import parse_time
 from dray.cli.parser.builder import build_parser
 
 NOW_S = 1_700_000_000.0  # 2023-11-14T22:13:20Z

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dray.cli.base.arguments import format_time_ns
+from dray.cli.base.times import format_time_ns
 from dray.cli.dashboard.core.page_state import TextPage
 from dray.cli.tui.core.state import SessionState
 

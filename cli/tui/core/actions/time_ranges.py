@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dray.cli.base.arguments import parse_time
+from dray.cli.base.times import parse_time
 from dray.cli.dashboard.core.graph_page import GraphPage
 from dray.cli.dashboard.core.graphs import end_at
 from dray.cli.dashboard.core.page_locations import PageKind

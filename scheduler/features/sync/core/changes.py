@@ -16,13 +16,13 @@ from dray.errors import (
 from dray.model import StoreRevision
 from dray.names import check_project_name
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
-from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
-from dray.scheduler.features.sync.previews.core.branches import (
+from dray.scheduler.features.sync.core.previews.branches import (
     check_previews,
     expire_branch,
     find_pause,
     mark_removing,
 )
+from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import build_log_key, preview_key, sync_key, sync_record_key
 from dray.scheduler.store.core.records import SyncRecord

@@ -17,9 +17,9 @@ from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
 from dray.scheduler.features.sync.core.changes import compare_unchanged
 from dray.scheduler.features.sync.core.drift import record_rollback, record_service
+from dray.scheduler.features.sync.core.previews.branches import check_deployable, record_hosts
 from dray.scheduler.features.sync.core.rights import authorize_sync, restrict_to_project
 from dray.scheduler.features.sync.core.tree import CommitFiles
-from dray.scheduler.features.sync.previews.core.branches import check_deployable, record_hosts
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.codec import encode

@@ -11,15 +11,15 @@ from dray.model import ServiceKey
 from dray.scheduler.commands.core.projects import has_failed_rollout_or_job
 from dray.scheduler.features.sync.core.builds import cancel_build, describe_failed_build
 from dray.scheduler.features.sync.core.drift import find_drift, find_rollbacks
-from dray.scheduler.features.sync.core.release import describe_migration_wait
-from dray.scheduler.features.sync.core.rights import authorize_sync
-from dray.scheduler.features.sync.previews.core.branches import (
+from dray.scheduler.features.sync.core.previews.branches import (
     describe_previews,
     find_pause,
     is_obsolete,
     list_previews,
     list_urls,
 )
+from dray.scheduler.features.sync.core.release import describe_migration_wait
+from dray.scheduler.features.sync.core.rights import authorize_sync
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import acme_settings
 from dray.scheduler.state.core.ingress.webhooks import list_webhook_routes

@@ -18,8 +18,8 @@ from dray.errors import DrayError, ResourceExhausted, Unavailable
 from dray.model import EventKind, EventLevel
 from dray.names import NodeId, id_bytes
 from dray.scheduler.commands.event_commit import commit_with_events
+from dray.scheduler.features.sync.core.previews import branches, removal
 from dray.scheduler.features.sync.git import Repository
-from dray.scheduler.features.sync.previews.core import branches, removal
 from dray.scheduler.features.sync.storage import read_credentials
 from dray.scheduler.features.sync.worker import SyncContext, call_git
 from dray.scheduler.nodes.images import ask_node

@@ -1,1 +1,0 @@
-"""Gives the branches of a sync projects of their own, and removes them again."""
