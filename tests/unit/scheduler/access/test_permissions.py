@@ -135,7 +135,7 @@ def test_a_deployer_sees_all_projects_and_changes_its_own():
     """A write that names no project is refused, unless it is authorized later or about images."""
     deployer, reads = log_in(Role.DEPLOYER), list_allowed(log_in(Role.VIEWER))
     assert list_allowed(deployer, "bank") == reads
-    projectless = {"ApplyCompose", "LoadImage", "FetchImage", "InspectImages"}
+    projectless = {"ApplyCompose", "UpdateIngress", "LoadImage", "FetchImage", "InspectImages"}
     assert list_allowed(deployer, "") == reads | projectless
     assert "may not change the project bank" in str(find_refusal(deployer, "Exec", "bank"))
 
