@@ -286,6 +286,7 @@ async def test_set_sync_is_idempotent_and_refuses_to_replace_an_existing_sync_or
     """An existing project or sync is replaced only on request; a damaged one can be removed."""
     async with sync_rig(remote) as rig:
         spec, write = SyncSpec(str(remote.directory)), Write(an_id(1))
+        await rig.client.set_secret("shop", "key", b"stored before the first deployment")
         first = await rig.client.set_sync("shop", spec, write=write)
         assert (await rig.client.set_sync("shop", spec, write=write)).revision == first.revision
         await rig.client.apply_project(project_of(a_service("web"), name="bank"))

@@ -23,6 +23,7 @@ from dray.scheduler.features.sync.core.previews.branches import (
     mark_removing,
 )
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
+from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import build_log_key, preview_key, sync_key, sync_record_key
 from dray.scheduler.store.core.records import SyncRecord
@@ -51,7 +52,10 @@ def set_sync(
     authorize_sync(snapshot, sync)
     check_previews(snapshot, sync)
     old = snapshot.syncs.get(project)
-    if not may_replace and (old is not None or project in snapshot.projects):
+    # A project that has only secrets is waiting for its first deployment.
+    record = snapshot.projects.get(project)
+    is_deployed = bool(record and (record.spec.volumes or services_of(snapshot, project)))
+    if not may_replace and (old is not None or is_deployed):
         raise AlreadyExists(
             f"project {project} {'has a sync' if old else 'exists'} already",
             hint="pass --replace to deploy this branch over it",
