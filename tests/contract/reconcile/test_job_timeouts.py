@@ -13,7 +13,7 @@ from tests.contract.reconcile.jobs import a_job, end_all, ended, go_on, world_of
 def _start_job(schedule):
     """Return a world in which the job's container started at 1,020 s, with a timeout of 30 s."""
     world = world_of(a_job(schedule=schedule, timeout_s=30.0), nodes=1)
-    world.now_unix_s = 1_020.0
+    world.now_unix_s, world.has_complete_reports = 1_020.0, True
     go_on(world)
     world.report()
     [task] = world.all_tasks()

@@ -142,6 +142,7 @@ class World:
     volumes: dict[int, set[str] | None] = field(default_factory=dict)
     catching_up: set[int] = field(default_factory=set)
     hung_since: dict[int, float] = field(default_factory=dict)
+    has_complete_reports: bool = False  # the nodes have reported all their attempts
 
     @classmethod
     def of(cls, *records: ServiceRecord, nodes: int = 3) -> World:
@@ -209,6 +210,7 @@ class World:
                 has_reported_all_volumes=self.volumes.get(number, ()) is not None,
                 singleton_lease_expiry_unix_s=self.lapses.get(number, 0.0),
                 has_singleton_lease_expired=0.0 < self.lapses.get(number, 0.0) <= self.now_unix_s,
+                has_reported_all_attempts=self.has_complete_reports,
                 is_catching_up=number in self.catching_up,
                 engine_unresponsive_since_unix_s=self.hung_since.get(number, 0.0),
             )
