@@ -126,7 +126,8 @@ async def test_an_image_that_is_not_saved_is_a_problem_and_stops_no_other():
             await shop.save()
         assert [item.snapshot_id for item in shop.snapshots] == [NEW]
         [symptom] = list_backup_symptoms(shop.state, shop.made.clock.unix_s())
-        assert "images were not saved: the image of shop/api" in symptom.problem.message
+        assert symptom.problem.message.startswith("images were not saved: ")
+        assert "failed: the image of shop/api" in symptom.problem.message
         shop.broken, shop.images[node_id(2)] = set(), set()
         with pytest.raises(FailedPrecondition, match=r"^the image of shop/api is on no ready node"):
             await shop.save()
