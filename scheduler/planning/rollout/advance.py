@@ -52,6 +52,10 @@ STORED_BATCHES_MAX: Final = 1_000  # batches in a verdict; older ones are merged
 ACTIVE_ROLLOUT_STATES: Final = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 """The states of a rollout that is replacing tasks."""
 _ROLLBACK_STATES: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
+_KEPT_FOR_DATA: Final = (
+    "it is not rolled back, because it may have converted the data in a volume, a host directory "
+    "or a VOLUME of its image"
+)
 _Confirm: TypeAlias = Callable[[Iterable[int], PlannerTime], bool]
 
 
@@ -221,6 +225,9 @@ def _advance_rolling_update(
             verdict, policy, reason, no_way_back=no_way_back, now_unix_s=date_unix_s
         )
         if failed is not None:  # the next step handles the rollback, with its own target
+            is_default = may_roll_back and policy.prefers_rollback
+            if is_default and policy.failure_action is FailureAction.PAUSE:
+                failed = replace(failed, message=f"{failed.message}; {_KEPT_FOR_DATA}")
             return RolloutStep(failed, target, _slots_awaiting_update(slots, failed), now_unix_s)
     if not is_rollback:
         verdict = replace(verdict, message=awaits)

@@ -8,6 +8,8 @@ import pytest
 from dray.model import (
     AttemptState,
     Availability,
+    Dependency,
+    DependencyCondition,
     IngressRoute,
     Mount,
     MountKind,
@@ -18,6 +20,8 @@ from dray.model import (
     RestartCondition,
     RestartPolicy,
     ServiceExtensions,
+    ServiceMode,
+    ServiceModeKind,
     TaskUsage,
     UpdateOrder,
     UpdatePolicy,
@@ -495,3 +499,27 @@ def test_after_the_monitor_period_only_a_crash_of_the_first_task_counts(short_ru
     first = min(filter(None, new), key=lambda state: state.started_unix_s)
     service.states[first.task_id] = replace(first, attempt=2, short_runs_s=short_runs_s)
     assert service.run(18) is result
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_crash_after_a_release_that_never_started_returns_to_the_one_that_serves(replicas):
+    """The release between them has waited for its migration."""
+    service = PlainService(listen_after(1), replicas)
+    before, plain = service.tasks(), service.spec
+    job = replace(a_service("migrate"), mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1))
+    service.ask(replace(a_record(job.scaled(0)), stopped_replicas=1))
+    service.spec = replace(
+        plain, depends_on=(Dependency("migrate", DependencyCondition.COMPLETED),)
+    )
+    assert service.deploy(listen_after(1), 5) is RolloutState.RUNNING
+    assert service.tasks() == before
+    service.spec = plain
+    assert service.deploy(lambda *_: None, 10) is RolloutState.ROLLED_BACK
+    assert (service.tasks(), min(service.server_counts)) == (before, replicas)
+
+
+def test_a_crash_with_a_volume_of_the_image_says_why_it_is_not_rolled_back():
+    """The Compose file shows no volume."""
+    service = PlainService(listen_after(1), node={"anonymous_volumes": {a_slot(1): 0.0}})
+    assert service.deploy(lambda *_: None, 10) is RolloutState.PAUSED
+    assert service.rollout.message.endswith("a VOLUME of its image")
