@@ -312,3 +312,18 @@ async def test_a_build_avoids_other_platforms_drained_nodes_and_data(remote):
         await made.write(Put(volume_key("db", "data"), encode(VolumePin("db", "data", node_id(3)))))
         await rig.add(WEB)
         assert [node for node, _ in nodes.builds] == [node_id(4)]
+
+
+async def test_production_does_not_wait_for_the_build_of_a_preview(remote):
+    """It takes another node, even one with data and without its cache."""
+    async with build_rig(remote, 2) as (rig, nodes), asyncio.timeout(DEADLINE_S):
+        pin = VolumePin("db", "data", node_id(2))
+        await rig.made.write(Put(volume_key("db", "data"), encode(pin)))
+        await rig.add(WEB, previews=("feature/*",))
+        nodes.gate, nodes.started = asyncio.Event(), asyncio.Queue()
+        await asyncio.to_thread(remote.git, "branch", "feature/a")
+        await rig.client.run_sync("shop")
+        assert await nodes.started.get() == node_id(1)
+        nodes.gate = None
+        assert (await rig.push({"web/app": "2"})).state is SyncState.SYNCED
+        assert await nodes.started.get() == node_id(2)

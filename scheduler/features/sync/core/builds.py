@@ -12,6 +12,7 @@ from dray.cluster.platforms import get_node_platform
 from dray.images import full_name, is_sent, repository_of
 from dray.model import Availability, NodeCondition, ServiceSpec, Toleration
 from dray.scheduler.features.sync.core.drift import find_drift
+from dray.scheduler.features.sync.core.previews.branches import find_pause
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.build_records import SyncImage
@@ -92,13 +93,21 @@ def rank_builders(
     with_data = {pin.node_id for pin in snapshot.volume_pins.values() if not pin.is_removed}
     builds = [(other, other.build) for other in snapshot.syncs.values() if other.build]
     warm = {build.node for other, build in builds if other.spec.url == sync.spec.url}
-    busy = {build.node for _, build in builds if build.state is BuildState.RUNNING}
+    running = [
+        (other, build.node)
+        for other, build in builds
+        if build.state is BuildState.RUNNING and not find_pause(snapshot, other)
+    ]
+    busy = {name for _, name in running}
+    # A node builds one at a time, and production does not wait for a preview.
+    avoided = {name for other, name in running if other.preview and not sync.preview}
 
     def rank(node: Node) -> tuple[object, ...]:
         name, is_manager = node.record.name, node.record.is_manager
         is_last = sync.build is not None and sync.build.node == name
         has_data = node.record.node_id in with_data
-        return has_data, not is_last, name not in warm, name in busy, is_manager, name
+        is_cold = name not in warm
+        return name in avoided, has_data, not is_last, is_cold, name in busy, is_manager, name
 
     usable = (
         node
