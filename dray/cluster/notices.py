@@ -65,6 +65,7 @@ class NoticeKind(enum.Enum):
         "{names} have no value here; values that the cluster has are kept",
         "note",
     )
+    EMPTY_SECRET = _Style(Importance.DANGER, label="note")
 
     # Local paths.
     COPIED = _detail("copied, so an edit needs another `dray up`")

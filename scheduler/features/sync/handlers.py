@@ -71,6 +71,9 @@ _LOAD_RETRIES_MAX: Final = 60  # one push can start more syncs than the loader q
 _LOAD_RETRY_INTERVAL_S: Final = 1.0
 _EVENT_ATTEMPTS_MAX: Final = 10
 _EVENT_RETRY_INTERVAL_S: Final = 0.2
+# Secrets belong in the cluster, not in git. A preview's data and uptime are not protected.
+_HIDDEN_KINDS: Final = frozenset({"stored_secret"})
+_HIDDEN_PREVIEW_KINDS: Final = _HIDDEN_KINDS | {"no_backup", "anonymous_database", "outage"}
 _DROPPED_RESTART_KINDS: Final = ("no_longer_restarted", "no_longer_retried")
 
 
@@ -244,7 +247,9 @@ class SyncHandlers(Handlers):
             self._refuse_during_migration(release.sync, release.deployment.commit)
 
         def draft(snapshot: Snapshot, wanted: ApplyRequest, call: WriteContext) -> Draft:
-            warnings = limit_lines(format_warnings(notices, loaded))
+            hidden = _HIDDEN_PREVIEW_KINDS if release.sync.preview else _HIDDEN_KINDS
+            shown = [notice for notice in notices if notice.kind not in hidden]
+            warnings = limit_lines(format_warnings(shown, loaded))
             deployment = replace(release.deployment, warnings=warnings)
             # `check` decides that, since a forced run does not wait.
             wanted = replace(wanted, spares_migrations=False)
@@ -255,10 +260,7 @@ class SyncHandlers(Handlers):
             await self._bundles.apply(loaded, call)
         except FailedPrecondition as error:
             if error.hint == PULL_FAILURE_HINT:
-                error.hint = (
-                    "push the image or correct its name; for a new login, run "
-                    f"`dray sync set {release.sync.project} --registry-auth REGISTRY`"
-                )
+                error.hint = _advise_on_pull(release.sync)
             raise
         dropped = [notice.message for notice in notices if notice.kind in _DROPPED_RESTART_KINDS]
         await self._report_dropped_restarts(release, dropped)
@@ -284,6 +286,16 @@ class SyncHandlers(Handlers):
     def _authorize(self, sync: SyncRecord, project: str) -> None:
         assert project == sync.project
         authorize_sync(self.environment.mirror.snapshot, sync)
+
+
+def _advise_on_pull(sync: SyncRecord) -> str:
+    """Return the hint for an image that cannot be pulled. A preview has its parent's logins."""
+    rule = "a preview uses no image that only a node has, so " if sync.preview else ""
+    project = sync.preview.parent if sync.preview else sync.project
+    return (
+        f"{rule}push the image or correct its name; for a new login, run "
+        f"`dray sync set {project} --registry-auth REGISTRY`"
+    )
 
 
 def _parse_settings(

@@ -334,3 +334,31 @@ async def test_a_commit_does_not_undo_a_secret_that_was_set(remote):
         sync = await rig.push(compose(2, **options))
         assert (sync.state, rig.snapshot.projects["shop"].contents) == (SyncState.SYNCED, contents)
         assert "dray secrets set shop/key" in sync.warnings[0]
+
+
+async def test_a_stored_secret_gives_no_warning_but_an_empty_one_does(remote):
+    """Storing it is the recommended way."""
+    secrets = {"key": {"environment": "KEY"}, "blank": {"environment": "BLANK"}}
+    files = compose(1, top={"secrets": secrets}, secrets=list(secrets)) | {".env": "BLANK="}
+    async with sync_rig(remote) as rig:
+        await rig.client.set_secret("shop", "key", b"value")
+        warnings = " ".join((await rig.add(files)).warnings)
+        assert ("BLANK is empty" in warnings, "KEY" in warnings) == (True, False)
+
+
+@pytest.mark.parametrize("state", [RolloutState.PAUSED, RolloutState.ROLLED_BACK])
+async def test_a_failed_commit_gives_its_reason_and_names_the_one_that_runs(remote, state):
+    """`commit` is the one that was applied."""
+    async with sync_rig(remote) as rig:
+        good = (await rig.add(compose(1, deploy=ONE_REPLICA))).commit
+        await rig.push(compose(2, deploy=ONE_REPLICA))
+        task = a_task(1)
+        await with_nodes(rig.made, 1)
+        await rig.made.assign({1: [task]})
+        rig.made.report(running(task))
+        rig.made.lead()
+        verdict = RolloutVerdict(WEB, state, 1, 2, message="revision 2 failed")
+        await rig.made.write(Put(keys.rollout_key(WEB), encode(verdict)))
+        failure, runs = (await rig.run()).problems
+        assert failure.endswith(": revision 2 failed")
+        assert runs == f"commit {good[:8]} still runs in web.1"

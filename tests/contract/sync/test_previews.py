@@ -9,8 +9,10 @@ from dray.cluster.commit_builds import TreeEntry
 from dray.errors import AlreadyExists, FailedPrecondition, PermissionDenied, Unavailable
 from dray.images import project_image_name
 from dray.model import MountKind, ProjectSpec, ServiceKey
+from dray.scheduler.features.images.lookups import PULL_FAILURE_HINT
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle
 from dray.scheduler.features.projects.compose.conversion import convert_bundle
+from dray.scheduler.features.projects.pipeline.images import ImageStep
 from dray.scheduler.features.sync import previews as loops
 from dray.scheduler.features.sync.core.previews import branches, removal
 from dray.scheduler.features.sync.git import Repository
@@ -446,3 +448,23 @@ async def test_fifty_previews_leave_no_key(remote, monkeypatch):
         added = rig.snapshot.mod_revisions.keys() - before
         assert [key for key in added if not key.startswith(rings)] == []
         assert rig.images == {"web": "app:1"}
+
+
+async def test_a_preview_gets_only_advice_that_applies_to_it(remote, monkeypatch):
+    """It has no backups, no logins of its own, and none of the nodes' images."""
+
+    async def refuse(*_, **_options):
+        raise FailedPrecondition("cannot pull", hint=PULL_FAILURE_HINT)
+
+    database = {"image": "postgres:17", "volumes": ["data:/var/lib/postgresql/data"]}
+    files = compose(1, top={"volumes": {"data": {}}}, **database)
+    async with sync_rig(remote) as rig:
+        assert "has no backup" in str((await rig.add(files, previews=("feature/*",))).warnings)
+        await git(rig, "branch", "feature/a")
+        (preview,) = await settle(rig, "shop--feature-a")
+        assert (preview.state, "backup" in str(preview.warnings)) == (SyncState.SYNCED, False)
+        monkeypatch.setattr(ImageStep, "fetch", refuse)
+        await git(rig, "branch", "feature/b")
+        _, preview = await settle(rig, "shop--feature-a", "shop--feature-b")
+        assert "no image that only a node has" in preview.problems[0]
+        assert "`dray sync set shop --registry-auth" in preview.problems[0]

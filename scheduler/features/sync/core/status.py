@@ -7,7 +7,7 @@ from typing import Final
 
 from dray.cluster.problem_kinds import ProblemKind
 from dray.errors import DrayError
-from dray.model import ServiceKey
+from dray.model import ServiceKey, ServiceRevision
 from dray.scheduler.commands.core.projects import has_failed_rollout_or_job
 from dray.scheduler.features.sync.core.builds import cancel_build, describe_failed_build
 from dray.scheduler.features.sync.core.drift import find_drift, find_rollbacks
@@ -20,15 +20,27 @@ from dray.scheduler.features.sync.core.previews.branches import (
 )
 from dray.scheduler.features.sync.core.release import describe_migration_wait
 from dray.scheduler.features.sync.core.rights import authorize_sync
+from dray.scheduler.planning.rollout import is_update_paused
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import acme_settings
 from dray.scheduler.state.core.ingress.webhooks import list_webhook_routes
 from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.store.core.keys import KeyKind, parse_key, sync_record_key
 from dray.scheduler.store.core.records import SyncRecord
-from dray.views import BuildState, Problem, RolloutState, Sync, SyncBuild, SyncSpec, SyncState
+from dray.views import (
+    BuildState,
+    Problem,
+    RolloutState,
+    SlotState,
+    Sync,
+    SyncBuild,
+    SyncSpec,
+    SyncState,
+)
+lazy from dray.views.text import join_truncated
 
 _LINES_MAX: Final = 20
+_REPLICAS_SHOWN_MAX: Final = 5
 _TEXT_BYTES_MAX: Final = 1_000
 _LINES_BYTES_MAX: Final = 6_000  # so that the list of all syncs fits in one message
 
@@ -92,6 +104,8 @@ def describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
         rollbacks.append(f"commit {sync.head_commit[:8]} was rolled back earlier")
         is_behind = False
     failures, waits = _check_services(state, sync)
+    earlier = _describe_earlier_commits(state, sync) if rollbacks or failures else []
+    outcome = [*(rollbacks or failures), *earlier, *(() if rollbacks else waits)]
     held = describe_migration_wait(state, sync, sync.head_commit) if is_behind else ""
     notes = [held] if held and sync.head_commit else []
     webhooks = list_webhook_routes(snapshot, sync)
@@ -116,7 +130,7 @@ def describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
         commit,
         sync.head_commit,
         deployment.deployed_unix_s if deployment else 0.0,
-        limit_lines([*errors, *notes, *(rollbacks or [*failures, *waits]), *preview_notes]),
+        limit_lines([*errors, *notes, *outcome, *preview_notes]),
         limit_lines(drift),
         deployment.warnings if deployment else (),
         snapshot.mod_revisions.get(sync_record_key(sync), 0),
@@ -136,7 +150,12 @@ def _check_services(state: ClusterState, sync: SyncRecord) -> tuple[list[str], l
             continue
         service = state.service_view(record)
         reason = f": {service.problems[0]}" if service.problems else ""
-        if service.failed or has_failed_rollout_or_job(state.snapshot, key):
+        rollout = state.snapshot.rollouts.get(key)
+        if rollout and rollout.message and is_update_paused(record, rollout):
+            failures.append(
+                f"{synced.name} has failed, and its update is paused: {rollout.message}"
+            )
+        elif service.failed or has_failed_rollout_or_job(state.snapshot, key):
             failures.append(f"{synced.name} has failed{reason}")
         elif service.blocked_reason:
             failures.append(f"{synced.name} is blocked: {service.blocked_reason}")
@@ -148,6 +167,28 @@ def _check_services(state: ClusterState, sync: SyncRecord) -> tuple[list[str], l
         elif not service.is_converged:
             waits.append(f"{synced.name} has not converged{reason}")
     return failures, waits
+
+
+def _describe_earlier_commits(state: ClusterState, sync: SyncRecord) -> list[str]:
+    """Name the commits that replicas run instead of the deployed one."""
+
+    def name_commit(key: ServiceKey, revision: int) -> str:
+        record = state.snapshot.service_revision(key, ServiceRevision(revision))
+        commit = record.source_commit if record else None
+        return f"commit {commit.id[:8]}" if commit else "a release without a commit"
+
+    replicas: dict[str, list[str]] = {}
+    for synced in sync.deployment.services if sync.deployment else ():
+        key = ServiceKey(sync.project, synced.name)
+        deployed = name_commit(key, synced.service_revision)
+        for task in state.tasks_of(key) if key in state.snapshot.services else ():
+            is_up = task.state is SlotState.RUNNING and not task.is_crash_looping
+            if is_up and (commit := name_commit(key, task.runs_revision)) != deployed:
+                replicas.setdefault(commit, []).append(f"{synced.name}.{task.slot.slot}")
+    return [
+        f"{commit} still runs in {join_truncated(names, _REPLICAS_SHOWN_MAX)}"
+        for commit, names in replicas.items()
+    ]
 
 
 def list_sync_symptoms(state: ClusterState) -> Iterator[Symptom]:

@@ -38,13 +38,15 @@ def use_stored_secrets(
         {secret.key for secret in deployed.secrets if not secret.external} if deployed else set()
     )
     stored |= needed.intersection(filled)
-    refusals, notes = [], []
+    refusals, notices = [], []
     for secret in files.missing_secrets:
         key = secret.key
         if secret.is_empty and key in needed and key in filled:
             refusals.append(_describe(secret, _EMPTIED_HINT))
         elif secret.is_empty or (key in needed and key in stored):
-            notes.append(_describe(secret, _KEPT_HINT if key in stored else ""))
+            kind = NoticeKind.STORED_SECRET if key in stored else NoticeKind.EMPTY_SECRET
+            note = _describe(secret, _KEPT_HINT if key in stored else "")
+            notices.append(Notice(kind, note.path, str(note)))
         elif key in needed:
             store = f"or store it with `dray secrets set {project.name}/{key}`"
             refusals.append(_describe(secret, f"{secret.hint}; {store}"))
@@ -61,7 +63,6 @@ def use_stored_secrets(
     )
     if deployed is not None:
         secrets += _list_unused_secrets(project, set(files.declared_secrets), deployed)
-    notices = [Notice(NoticeKind.STORED_SECRET, note.path, str(note)) for note in notes]
     return replace(project, secrets=secrets), notices
 
 
