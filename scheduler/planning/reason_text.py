@@ -310,7 +310,11 @@ def describe_volume_loss(reason: reasons.VolumeLost) -> str:
     if reason.has_rejoined:
         text += f"; {reason.volume.node} has joined again, with a copy"
     elif not (reason.holders or reason.has_backup):
-        text += "; it has no replica and no backup"
+        text += (
+            "; it has no replica, and no backup is confirmed, but one may have been under way"
+            if reason.may_have_backup
+            else "; it has no replica and no backup"
+        )
     return text
 
 
@@ -323,6 +327,8 @@ def _describe_lost_volume(reason: reasons.VolumeLost) -> str:
         options = f"dray volume restore {name} --at latest, or {options} to start empty"
     elif not reason.holders:
         options += " to give up its data and start empty"
+        if reason.may_have_backup:
+            options = f"dray volume list-backups {name} to find one to restore, or {options}"
         options = f"bring {node} back, or {options}" if reason.volume.may_return else options
     return f"{describe_volume_loss(reason)}. Options: {options}"
 

@@ -353,6 +353,7 @@ class VolumeLost:
         refusing_service: One that shares the volume, and does not accept it.
         has_rejoined: A new node of the same name has a copy.
         fails_over_after_s: The least downtime before a replica takes over; None: none is due to.
+        may_have_backup: A backup has or may have begun, so it may be complete without a report.
     """
 
     service: str
@@ -364,6 +365,7 @@ class VolumeLost:
     has_backup: bool
     has_rejoined: bool
     fails_over_after_s: float | None = None
+    may_have_backup: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -356,6 +356,9 @@ def _list_recovery_actions(loss: reasons.VolumeLost) -> Iterator[NextAction]:
         restore = f"dray volume restore {name} --at latest"
         yield suggest(restore, f"{condition}lose the writes since its backup")
     else:
+        if loss.may_have_backup:
+            purpose = "see whether a backup is complete; `dray volume restore` can then use it"
+            yield suggest(f"dray volume list-backups {name}", purpose)
         yield NextAction(purpose=f"{condition}`{failover}` gives up all its data, and starts empty")
 
 

@@ -24,6 +24,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     is_copy_gone,
     is_copy_unreadable,
     is_node_lost,
+    may_have_backup,
     nodes_with_readable_stale_copy,
     pin_volume_to_node,
     pinned_node_name,
@@ -92,7 +93,8 @@ def lost_volume_warnings(
         label, node = volume_display_name(snapshot, pin), pinned_node_name(snapshot, pin)
         status = snapshot.backup_statuses.get(VolumeKey(project, pin.volume))
         has_backup = status is not None and status.backups.succeeded_unix_s
-        command = f"restore {label} --at latest" if has_backup else f"failover {label}"
+        command = "list-backups" if may_have_backup(snapshot, pin) else "failover"
+        command = f"restore {label} --at latest" if has_backup else f"{command} {label}"
         yield f"volume {label} is still lost with {node}: `dray volume {command}`"
 
 

@@ -208,3 +208,13 @@ def volume_display_name(snapshot: Snapshot, pin: VolumePin) -> str:
 def pinned_node_name(snapshot: Snapshot, pin: VolumePin) -> str:
     """Return the name of the node with a pin's current copy, also after it was removed."""
     return current_copy(snapshot, pin).node_name or pin.node_id
+
+
+def may_have_backup(snapshot: Snapshot, pin: VolumePin) -> bool:
+    """Return whether a backup may have reached its target, even if its node did not report it.
+
+    A scheduled run stores nothing when it begins, so the status of a policy is enough.
+    """
+    status = snapshot.backup_statuses.get(VolumeKey(pin.project, pin.volume))
+    is_requested = pin.operation is not None and pin.operation.kind == "backup"
+    return is_requested or (status is not None and not status.is_file)

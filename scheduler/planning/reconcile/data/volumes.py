@@ -48,6 +48,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     is_created_by_compose,
     is_known_to_have_no_copy,
     is_node_lost,
+    may_have_backup,
     nodes_with_stale_copy,
     pin_volume_to_node,
     pinned_node_name,
@@ -626,6 +627,7 @@ def _explain_lost_volume(
         has_rejoined=namesake not in (None, pin.node_id)
         and namesake in nodes_with_stale_copy(snapshot, context.observed.nodes, pin),
         fails_over_after_s=_find_failover_wait_s(context, service, pin),
+        may_have_backup=may_have_backup(snapshot, pin),
     )
 
 

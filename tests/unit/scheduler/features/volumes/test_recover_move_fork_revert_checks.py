@@ -165,7 +165,7 @@ def test_recover_refuses_an_ambiguous_foreign_or_nfs_volume_name():
     ("pin", "backups", "command"),
     [
         (PLAIN, None, "failover shop/data"),
-        (PLAIN, RunHistory(failed_unix_s=1.0), "failover shop/data"),
+        (PLAIN, RunHistory(failed_unix_s=1.0), "list-backups shop/data"),
         (PLAIN, RunHistory(1.0), "restore shop/data --at latest"),
         (replace(PLAIN, is_given_up=True), None, ""),
         (replace(PLAIN, is_removed=True), None, ""),

@@ -16,6 +16,7 @@ from dray.model import (
     NodeCondition,
     ServiceRecord,
 )
+from dray.scheduler.features.volumes.core.operations import Kind, Step
 from dray.scheduler.planning.reason_text import describe
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
@@ -24,7 +25,7 @@ from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.state.core.refusals import node_refusals
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.core.volume_records import BackupStatus
+from dray.scheduler.store.core.volume_records import BackupStatus, VolumeOperation
 from dray.views import RunHistory
 from tests.support.builders import EPOCH, GIB, a_container, a_group, a_record, a_service, node_id
 from tests.unit.scheduler.planning.round.in_memory_leader import Leader, asking
@@ -162,6 +163,24 @@ def test_a_lost_volume_with_a_backup_names_the_restore_first() -> None:
         "Options: dray volume restore shop/shop_pgdata --at latest, "
         "or dray volume failover shop/shop_pgdata to start empty"
     )
+
+
+@pytest.mark.parametrize("is_by_hand", [True, False])
+def test_a_backup_that_was_under_way_is_not_denied(is_by_hand: bool) -> None:
+    """It may have reached its target before the node lost power."""
+    leader = Leader(2, CAPACITY)
+    leader.ask(database(leader, 2))
+    key = VolumeKey("shop", "shop_pgdata")
+    if is_by_hand:
+        operation = VolumeOperation("op", Kind.BACKUP, Step.BACK_UP)
+        pins = {key: replace(leader.snapshot.volume_pins[key], operation=operation)}
+        leader.snapshot = replace(leader.snapshot, volume_pins=pins)
+    else:
+        statuses = {key: BackupStatus("shop", key.volume, "s3://bucket")}
+        leader.snapshot = replace(leader.snapshot, backup_statuses=statuses)
+    assert (
+        "one may have been under way. Options: bring n2 back, or dray volume list-backups "
+    ) in pending_reason(leader, n2=DOWN)
 
 
 @pytest.mark.parametrize(
