@@ -70,10 +70,12 @@ def diagnose(
     lasting = {
         (item.topic, item.problem.subject): item.problem
         for item in tracked
-        if not item.problem.ended_unix_s and is_wanted(item.problem)
+        if not item.problem.ended_unix_s
     }
+    symptoms = list(symptoms)
     by_key = _select_most_serious(item for item in symptoms if is_wanted(item.problem))
-    failures, activities, errors = _classify(state, by_key, lasting, since_by_key or {})
+    starts = _find_starts(symptoms, by_key, lasting, since_by_key or {})
+    failures, activities, errors = _classify(state, by_key, lasting, starts)
 
     down = {item.problem.subject for item in failures if item.problem.kind in _DOWN_KINDS}
     activities = _complete_activities(state, activities, down, is_wanted)
@@ -103,6 +105,28 @@ def _select_most_serious(symptoms: Iterable[Symptom]) -> dict[ProblemKey, Sympto
     return by_key
 
 
+def _find_starts(
+    symptoms: Iterable[Symptom],
+    wanted: Mapping[ProblemKey, Symptom],
+    lasting: Mapping[ProblemKey, Problem],
+    since_by_key: Mapping[ProblemKey, float],
+) -> dict[ProblemKey, float]:
+    """Return when each wanted symptom began; 0: unknown."""
+
+    def find_start(key: ProblemKey) -> float:
+        times = (lasting[key].since_unix_s if key in lasting else 0.0, since_by_key.get(key, 0.0))
+        return min(filter(None, times), default=0.0)
+
+    lost_at = {name: find_start(item.key) for item in symptoms for name in item.absent_nodes}
+    starts = {key: find_start(key) for key in wanted}
+    for key, symptom in wanted.items():
+        if symptom.is_effect and starts[key]:
+            # Until its node was lost, the service may have failed for another reason.
+            losses = (lost_at[name] for name in symptom.needed_nodes if name in lost_at)
+            starts[key] = max(starts[key], min(losses, default=0.0))
+    return starts
+
+
 def _classify(
     state: ClusterState,
     by_key: Mapping[ProblemKey, Symptom],
@@ -117,9 +141,7 @@ def _classify(
     activities: list[Symptom] = []
     errors: list[Symptom] = []
     for key, symptom in by_key.items():
-        known = lasting.get(key)
-        starts = (known.since_unix_s if known else 0.0, since_by_key.get(key, 0.0))
-        since_unix_s = min(filter(None, starts), default=0.0)
+        known, since_unix_s = lasting.get(key), since_by_key[key]
         problem = replace(symptom.problem, since_unix_s=since_unix_s, is_new=known is None)
         if symptom.activity:
             is_failure = known is not None and state.now_unix_s - since_unix_s >= symptom.grace_s

@@ -380,3 +380,13 @@ def test_hosts_that_are_overloaded_together_are_one_line():
     state = build_nodes(5, faults=(Fault(FaultKind.DAEMON_LATE, 0.0, "it runs late"),))
     (activity,) = run_diagnosis(state).activities
     assert activity.headline == "5 nodes are overloaded: n2, n3, n4, n5, n6"
+
+
+def test_a_service_that_failed_before_its_node_waits_only_since_the_node_failed():
+    """Its earlier crashes are no reason to show it as a second problem."""
+    state = build_shop(condition=DOWN)
+    symptoms = list_symptoms(FEATURES, state, ())
+    starts = {item.key: NOW_S - (15 if item.absent_nodes else 240) for item in symptoms}
+    problems = diagnose(state, symptoms, (), since_by_key=starts).problems
+    (db,) = (problem for problem in problems if problem.subject == "shop/db")
+    assert (db.since_unix_s, db.caused_by) == (NOW_S - 15, "node-down n2")
