@@ -354,7 +354,7 @@ class LogMerger:
                             await deliver(message)
         except DrayError as error:
             nodes.failed.add(node_id)
-            text = f"logs of removed containers on node {self._node_name(node_id)} may be missing"
+            text = f"lines of replicas that ran on node {self._node_name(node_id)} may be missing"
             await deliver(
                 self._missing_lines_notice(node_id, error)
                 if has_tasks

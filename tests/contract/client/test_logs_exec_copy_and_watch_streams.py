@@ -121,7 +121,7 @@ async def test_nodes_without_tasks_are_asked_for_archived_logs() -> None:
         relays.scripts = {node_id(1): [lines(1, 10)]}
         assert await texts(client, LogQuery("shop", ("web",))) == (
             ["1@10"],
-            ["logs of removed containers on node n2 may be missing: the node has no stream"],
+            ["lines of replicas that ran on node n2 may be missing: the node has no stream"],
         )
 
 
