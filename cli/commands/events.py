@@ -52,7 +52,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--since",
         type=parse_past_time,
         metavar="TIME",
-        help="since this time: 10m (ago), 2026-01-31T15:04, or a Unix time (default: any)",
+        help="since this time: 10m (ago), 02:30, 2026-01-31T15:04, or a Unix time (default: any)",
     )
     parser.add_argument(
         "--until",

@@ -12,7 +12,11 @@ from dray.cli.base.arguments import add_format_flag, parse_past_time
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.base.targets import (
+    NoProjectError,
+    ServiceTarget,
     add_project_flags,
+    are_declared,
+    is_named_by_file,
     parse_target,
     resolve_project,
     select_listed_project,
@@ -33,7 +37,11 @@ POINTS_DEFAULT = 30
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     parser.add_argument(
-        "service", nargs="?", default="", metavar="[PROJECT/]SERVICE", help="show this service"
+        "service",
+        nargs="?",
+        default="",
+        metavar="[PROJECT/]SERVICE",
+        help="show this service, or the project of this name",
     )
     add_project_flags(parser, default="all projects")
     parser.add_argument("-n", "--node", default="", help="show this node")
@@ -42,7 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--since",
         type=parse_past_time,
         metavar="TIME",
-        help="since this time: 10m (ago), 2026-01-31T15:04, or a Unix time (default: one hour)",
+        help="since this time: 10m (ago), 02:30, 2026-01-31T15:04, or a Unix time (default: 1h)",
     )
     parser.add_argument(
         "--until",
@@ -70,7 +78,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         raise UsageError(f"--points takes 2 to 1500, not {args.points}")
     project = service = ""
     if args.service:
-        target = parse_target(args.service, args, context, has_slot=False)
+        target = _parse_subject(args.service, args, context)
         project, service = target.project, target.service
     elif not args.node:
         project = (resolve_project if args.route else select_listed_project)(args, context)
@@ -91,3 +99,13 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         context.out.write("\n" if number else "")
         context.print_result(section)
     return ExitCode.CONVERGED
+
+
+def _parse_subject(name: str, args: argparse.Namespace, context: Context) -> ServiceTarget:
+    """A bare name is a project, unless one is selected or the Compose file has such a service."""
+    try:
+        target = parse_target(name, args, context, has_slot=False)
+    except NoProjectError:
+        return ServiceTarget(name)
+    is_project = is_named_by_file(args) and not are_declared([name], args)
+    return ServiceTarget(name) if is_project else target

@@ -13,8 +13,9 @@ from dray.units import format_size
 from dray.views.metrics import NO_DATA
 
 if TYPE_CHECKING:
-    from dray.views import GetMetricsResponse, MetricHistory, MetricSeries
+    from dray.views import GetMetricsResponse, MetricGap, MetricHistory, MetricSeries
 
+_GAPS_SHOWN_MAX: Final = 2
 _PEAK_RATIO_MIN: Final = 1.25  # a lower peak is not worth its space in a table
 
 
@@ -137,7 +138,7 @@ class MetricsView:
         for part in self.response.parts:
             by_name = _index_series(part)
             cells = (_format_points(m, by_name.get(m.name), slice(None)) for m in metrics)
-            rows.append((name_history(part), *cells, self._describe_gaps(part)))
+            rows.append((name_history(part), *cells, _describe_gaps(part.gaps)))
         columns = ("NAME", *(metric.title.upper() for metric in metrics), "NO DATA")
         return Table(columns, tuple(rows), True, _OPTIONAL_COLUMNS)
 
@@ -150,17 +151,15 @@ class MetricsView:
         failing = frozenset((number, "KIND") for number, m in enumerate(marks) if m.is_failure)
         return Table(("TIME", "KIND", "SUBJECT", "WHAT"), rows, failing_cells=failing)
 
-    def _describe_gaps(self, history: MetricHistory) -> str:
-        """Sum up the gaps, except for the time before the subject's first data."""
-        later = range(_find_first_point(history) + 1, self.response.point_count)
-        gaps = [number for number in later if history.missing_minutes[number]]
-        if not gaps:
-            return ""
-        minutes = sum(history.missing_minutes[number] for number in gaps)
-        return f"{minutes} min in {_format_range(*map(self._get_time, (gaps[0], gaps[-1] + 1)))}"
-
     def _get_time(self, point: int) -> float:
         return self.response.start_unix_s + point * self.response.step_s
+
+
+def _describe_gaps(gaps: Sequence[MetricGap]) -> str:
+    """Return the times of the longest gaps."""
+    longest = sorted(gaps, key=lambda gap: gap.start_unix_s - gap.end_unix_s)[:_GAPS_SHOWN_MAX]
+    times = (_format_range(gap.start_unix_s, gap.end_unix_s) for gap in gaps if gap in longest)
+    return ", ".join(times) + " and more" * (len(gaps) > len(longest))
 
 
 def _index_series(history: MetricHistory) -> dict[str, MetricSeries]:
@@ -213,6 +212,13 @@ def _history_to_json(history: MetricHistory) -> dict[str, object]:
             for series in history.series
         },
         "missing_minutes": list(history.missing_minutes),
+        "gaps": [
+            {
+                "time": format_timestamp(gap.start_unix_s),
+                "end_time": format_timestamp(gap.end_unix_s),
+            }
+            for gap in history.gaps
+        ],
     }
 
 

@@ -167,6 +167,7 @@ from .logs import LogStream as LogStream
 from .logs import StreamLogsResponse as StreamLogsResponse
 from .metrics import GetMetricsResponse as GetMetricsResponse
 from .metrics import Mark as Mark
+from .metrics import MetricGap as MetricGap
 from .metrics import MetricHistory as MetricHistory
 from .metrics import MetricSeries as MetricSeries
 from .node_summaries import ListNodesResponse as ListNodesResponse

@@ -27,6 +27,19 @@ class MetricSeries:
 
 
 @dataclass(frozen=True, slots=True)
+class MetricGap:
+    """Consecutive minutes without data.
+
+    Attributes:
+        start_unix_s: Start of the first minute.
+        end_unix_s: End of the last minute.
+    """
+
+    start_unix_s: float = 0.0
+    end_unix_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
 class MetricHistory:
     """The series of one node, project, service or route.
 
@@ -38,6 +51,8 @@ class MetricHistory:
         series: One series for each metric that has data in the range.
         missing_minutes: For each point, its past minutes without usage, or for a route without
             request counts. This shows a gap that is shorter than a point.
+        gaps: The runs of such minutes after the first data in the range, oldest first; the 10
+            longest.
     """
 
     project: str = ""
@@ -46,6 +61,7 @@ class MetricHistory:
     node: str = ""
     series: tuple[MetricSeries, ...] = ()
     missing_minutes: tuple[int, ...] = ()
+    gaps: tuple[MetricGap, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +71,8 @@ class Mark:
     Attributes:
         unix_s: When it happened or began.
         end_unix_s: When it ended; 0: it has no duration, or has not ended.
-        kind: "release", "job", "restart", "backup" or "node". Later releases may add others.
+        kind: "release", "job", "restart", "stop", "start", "backup" or "node". Later releases may
+            add others.
         subject: The object's name, as in events: "shop/web", "node n3".
         message: What happened, in one sentence.
         project: The project that the mark belongs to; empty: it is about a node.

@@ -21,7 +21,13 @@ _AXIS_WIDTH: Final = 12  # columns left of the bars
 _GRAPH_HEIGHT_MIN: Final = 3  # with its title
 _MARK_LINES: Final = 3
 _TICK_COLUMNS: Final = 20  # between two times
-_SYMBOL_BY_KIND: Final = {"release": "▲", "job": "j", "restart": "r", "backup": "b", "node": "✕"}
+_SYMBOL_BY_KIND: Final = {
+    "release": "▲",
+    "job": "j",
+    "backup": "b",
+    "node": "✕",
+    **dict.fromkeys(("restart", "stop", "start"), "r"),
+}
 
 
 class _Columns:

@@ -9369,6 +9369,7 @@ class MetricHistory(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     SERIES_FIELD_NUMBER: _builtins.int
     MISSING_MINUTES_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project; empty: the history is of a node or of the cluster."""
     service: _builtins.str
@@ -9387,6 +9388,10 @@ class MetricHistory(_message.Message):
         shows a gap that is shorter than a point.
         """
 
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___MetricGap]:
+        """The runs of such minutes after the first data in the range, oldest first; the 10 longest."""
+
     def __init__(
         self,
         *,
@@ -9396,14 +9401,41 @@ class MetricHistory(_message.Message):
         node: _builtins.str = ...,
         series: _abc.Iterable[Global___MetricSeries] | None = ...,
         missing_minutes: _abc.Iterable[_builtins.int] | None = ...,
+        gaps: _abc.Iterable[Global___MetricGap] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_minutes", b"missing_minutes", "node", b"node", "project", b"project", "route", b"route", "series", b"series", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gaps", b"gaps", "missing_minutes", b"missing_minutes", "node", b"node", "project", b"project", "route", b"route", "series", b"series", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MetricHistory: _TypeAlias = MetricHistory  # noqa: Y015
+
+@_typing.final
+class MetricGap(_message.Message):
+    """Consecutive minutes without data."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    START_UNIX_S_FIELD_NUMBER: _builtins.int
+    END_UNIX_S_FIELD_NUMBER: _builtins.int
+    start_unix_s: _builtins.float
+    """Start of the first minute."""
+    end_unix_s: _builtins.float
+    """End of the last minute."""
+    def __init__(
+        self,
+        *,
+        start_unix_s: _builtins.float = ...,
+        end_unix_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_unix_s", b"end_unix_s", "start_unix_s", b"start_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MetricGap: _TypeAlias = MetricGap  # noqa: Y015
 
 @_typing.final
 class MetricSeries(_message.Message):
@@ -9460,7 +9492,7 @@ class Mark(_message.Message):
     end_unix_s: _builtins.float
     """When it ended; 0: it has no duration, or has not ended."""
     kind: _builtins.str
-    """"release", "job", "restart", "backup" or "node". Later releases may add others."""
+    """"release", "job", "restart", "stop", "start", "backup" or "node". Later releases may add others."""
     subject: _builtins.str
     """The object's name, as in events: "shop/web", "node n3"."""
     message: _builtins.str

@@ -73,6 +73,9 @@ def _read_history(
         marks.update(dict.fromkeys(block.read_marks(only_of_nodes=not is_near)))
 
     problems += files.scan(ids, unstored, visit)
+    hours = reader.list_incomplete_hours(grid)
+    incomplete = [item for item in ids if item.hour in hours]
+    problems += files.scan(incomplete, unstored, lambda block, _: reader.add_minutes(block, grid))
     warnings = [f"some history is missing: {problem}" for problem in problems[:1]]
     if len(reader.parts) > PARTS_MAX:
         warnings.append(f"only {PARTS_MAX:,} parts are shown; ask for one project or service")

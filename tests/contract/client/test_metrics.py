@@ -54,7 +54,7 @@ async def test_a_user_finds_the_slow_release_the_leak_and_the_outage(tmp_path):
 
         overview = await show("--since 12h")
         assert "195 ms (975 ms)" in find_row(overview, "shop")
-        assert find_row(overview, "node n3")[-1].startswith("30 min in ")
+        assert find_row(overview, "node n3")[-1].startswith(f"{at(scene.OUTAGE)} to ")
         assert re.search(f"{at(scene.OUTAGE)} to .* node n3 is down", overview)
 
         slow = scene.SLOW_RELEASE
@@ -64,6 +64,7 @@ async def test_a_user_finds_the_slow_release_the_leak_and_the_outage(tmp_path):
         assert find_row(web, at(slow), "release")[3] == "release 2 of shop: web (image)"
 
         assert "GiB)" in find_row(await show("-p shop --since 12h"), "shop/worker")[5]
+        assert await show("shop") == await show("-p shop")
         worker = await show("shop/worker --since 12h --points 800")
         memory = [find_row(worker, at(m), "3.0 %")[2] for m in (scene.LEAK, 359, scene.KILL)]
         assert memory == ["100 MiB", "816 MiB", "100 MiB"]

@@ -41,6 +41,10 @@ def in_berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("2023-11-14T23:13:10", 10),
         ("2023-11-14 23:13", 20),
         ("2023-11-14", 83_600),
+        ("23:13", 20),
+        ("23:14", 86_360),
+        ("2:30", 74_600),
+        ("22:13:10Z", 10),
     ],
 )
 def test_times_parse_from_durations_unix_times_and_iso_8601(text: str, ago_s: float) -> None:
@@ -50,7 +54,7 @@ def test_times_parse_from_durations_unix_times_and_iso_8601(text: str, ago_s: fl
 
 @pytest.mark.parametrize(
     "text",
-    ["", "lately", "-5m", "10 m", "1700000000000", "9" * 400, "²", "0001-01-01", "2023-13-01"],
+    ["", "25:00", "-5m", "10 m", "1700000000000", "9" * 400, "²", "0001-01-01", "2023-13-01"],
 )
 def test_an_invalid_time_is_refused_with_the_accepted_formats(text: str) -> None:
     """The message names what is possible; milliseconds are not taken for seconds."""

@@ -143,6 +143,11 @@ def decode_summaries(entries: Iterable[bytes]) -> Iterator[Summary]:
         yield entry[0].bit_count(), entry[1], entry[2 if len(entry) > 2 else 1]
 
 
+def decode_minutes(entry: bytes) -> int:
+    """Return the minutes that an entry has rows for, as in `BlockId`."""
+    return int(entry[1 : entry.index(b",")])
+
+
 def _decode_entries(entries: Iterable[bytes]) -> Any:
     return json.loads(b"[%b]" % b",".join(entries))
 

@@ -26,6 +26,8 @@ from dray.views.text import format_commit
 RELEASE: Final = "release"
 JOB: Final = "job"
 RESTART: Final = "restart"
+STOP: Final = "stop"
+START: Final = "start"
 BACKUP: Final = "backup"
 NODE: Final = "node"
 
@@ -33,11 +35,13 @@ MARKS_MAX: Final = 300  # of one response
 REPEATS_MAX: Final = 30  # of one kind and subject in a range; more are merged
 MESSAGE_CHARS_MAX: Final = 300
 _CHANGES_SHOWN_MAX: Final = 3
+_RECOVERY_DELAY_MAX_S: Final = 60.0  # after an upgrade, until the leader records a node as ready
+_KIND_BY_CHANGE: Final = {"stopped": STOP, "started": START}
 _KIND_BY_REASON: Final = {
     **dict.fromkeys(("update stopped", "reverted"), RELEASE),
     **dict.fromkeys(("run completed", "run ended", "run failed", "job failed"), JOB),
-    **dict.fromkeys(("task failed", "task interrupted", "task stopped"), RESTART),
-    "killed for memory": RESTART,
+    **dict.fromkeys(("task failed", "task interrupted", "killed for memory"), RESTART),
+    "task stopped": STOP,
     **dict.fromkeys(("node down", "node agent down", "node stalled", "node ready"), NODE),
     **dict.fromkeys(("node isolated", "node unreachable", "zone down", "zone ready"), NODE),
 }
@@ -66,13 +70,32 @@ def _find_in_events(before: Snapshot | None, after: Snapshot) -> Iterator[Mark]:
     for slot in differing_keys(old, after.events):
         known = {event.sequence for event in old.get(slot, ())}
         for event in after.events.get(slot, ()):
-            if event.sequence not in known and (mark := _convert_event(event)):
+            if event.sequence in known:
+                continue
+            if mark := _convert_event(event) or _convert_maintenance(event, after):
                 yield mark
+
+
+def _convert_maintenance(event: Event, snapshot: Snapshot) -> Mark | None:
+    """Return the time in which a node, or without a subject any node, was meant to restart.
+
+    Only these stored marks of nodes have an end; `_explain_outages` applies them.
+    """
+    upgrade, reboot = snapshot.upgrade, snapshot.reboot
+    if event.reason == "upgrade finished" and upgrade and upgrade.started_unix_s <= event.unix_s:
+        end_s = event.unix_s + _RECOVERY_DELAY_MAX_S
+        return Mark(upgrade.started_unix_s, end_s, NODE, "", f"the {upgrade.title}")
+    _, is_reboot, name = event.reason.partition("the rolling reboot reboots ")
+    if is_reboot and reboot:
+        end_s = event.unix_s + reboot.timeout_s
+        return Mark(event.unix_s, end_s, NODE, f"node {name}", "the rolling reboot")
+    return None
 
 
 def _convert_event(event: Event) -> Mark | None:
     fields = dict(event.fields)
-    kind = RESTART if CHANGE_FIELD in fields else _KIND_BY_REASON.get(event.reason)
+    change = fields.get(CHANGE_FIELD)
+    kind = _KIND_BY_CHANGE.get(change, RESTART) if change else _KIND_BY_REASON.get(event.reason)
     if kind is None:
         return None
     is_of_slot = event.kind is EventKind.TASK or event.reason == "job failed"
@@ -157,10 +180,13 @@ def select_marks(
     projects = _list_projects(snapshot, subject)
     own = {subject.project, f"{subject.project}/{subject.service}"}
     groups: defaultdict[tuple[str, str, bool], list[Mark]] = defaultdict(list)
-    of_nodes = []
+    of_nodes: list[Mark] = []
+    planned: list[Mark] = []
     for mark in stored:
         if mark.kind == NODE:
-            if not subject.node or mark.subject == f"node {subject.node}":
+            if mark.end_unix_s:
+                planned.append(mark)
+            elif not subject.node or mark.subject == f"node {subject.node}":
                 of_nodes.append(mark)
         elif (
             mark.unix_s <= until_unix_s
@@ -171,10 +197,10 @@ def select_marks(
         ):
             groups[mark.kind, mark.subject, mark.is_failure].append(mark)
     down = {f"node {n.name}" for i, n in snapshot.nodes.items() if i in snapshot.node_verdicts}
-    for mark in _pair_outages(of_nodes):
+    for mark in _explain_outages(_pair_outages(of_nodes), planned):
         end_unix_s = mark.end_unix_s or (until_unix_s if mark.subject in down else mark.unix_s)
         if mark.unix_s <= until_unix_s and end_unix_s >= since_unix_s:
-            groups[NODE, mark.subject, True].append(mark)
+            groups[mark.kind, mark.subject, mark.is_failure].append(mark)
     interval_s = max(1.0, (until_unix_s - since_unix_s) / REPEATS_MAX)
     merged = sorted((_merge_repeats(group, interval_s) for group in groups.values()), key=len)
     # What is rare explains more than what happens all the time.
@@ -210,11 +236,36 @@ def _pair_outages(marks: Iterable[Mark]) -> Iterator[Mark]:
         if not mark.is_failure:
             if first is not None:
                 yield replace(first, end_unix_s=mark.unix_s)
-        elif first is not None and first.message == f"{first.subject} is down":
+        elif first is not None and _is_down(first):
             ongoing[mark.subject] = first
         else:
             ongoing[mark.subject] = replace(mark, unix_s=(first or mark).unix_s)
     yield from ongoing.values()
+
+
+def _explain_outages(outages: Iterable[Mark], planned: list[Mark]) -> Iterator[Mark]:
+    """Turn the outages that began and ended within planned work into restarts."""
+    for outage in outages:
+        # An upgrade restarts only daemons, which is too brief for a node to count as down.
+        subjects = {outage.subject} if _is_down(outage) else {outage.subject, ""}
+        works = (
+            work
+            for work in planned
+            if work.subject in subjects
+            and work.unix_s <= outage.unix_s <= outage.end_unix_s <= work.end_unix_s
+        )
+        if (work := next(works, None)) is None:
+            yield outage
+            continue
+        if work.subject:  # a node is rebooted once
+            planned = [other for other in planned if other != work]
+        what = outage.subject if work.subject else f"the daemon of {outage.subject}"
+        message = f"{what} restarted for {work.message}"
+        yield replace(outage, kind=RESTART, message=message, is_failure=False)
+
+
+def _is_down(mark: Mark) -> bool:
+    return mark.message == f"{mark.subject} is down"
 
 
 def _merge_repeats(marks: Sequence[Mark], interval_s: float) -> list[Mark]:

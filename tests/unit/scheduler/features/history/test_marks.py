@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from dray.model import Event, EventKind, EventLevel, ProjectSpec
 from dray.scheduler.features.history.core.marks import (
     MARKS_MAX,
@@ -16,7 +18,7 @@ from dray.scheduler.features.history.core.subjects import Subject
 from dray.scheduler.store.core.records import NodeVerdict, ProjectRecord
 from dray.scheduler.store.core.release_records import ReleasedService, ReleaseRecord
 from dray.scheduler.store.core.volume_records import BackupStatus
-from dray.views import Mark, RunHistory
+from dray.views import Mark, Reboot, RebootPhase, RunHistory, Upgrade, UpgradePhase
 from tests.support.builders import a_node, a_snapshot, node_id
 
 SHOP = ProjectSpec("shop")
@@ -50,7 +52,7 @@ def test_events_become_marks_once_and_without_the_output_of_programs():
     assert find_marks(None, with_events(*events)) == [
         Mark(200, 0, "restart", "shop/web", crash, "shop", True),
         Mark(260, 300, "job", "shop/sum", "done", "shop"),
-        Mark(400, 0, "restart", "shop/db", "stopped (by ann)", "shop"),
+        Mark(400, 0, "stop", "shop/db", "stopped (by ann)", "shop"),
     ]
     assert len(find_marks(with_events(*events[:3]), with_events(*events))) == 1
 
@@ -131,3 +133,36 @@ def test_frequent_jobs_do_not_displace_a_release():
     merged = select_marks(runs[:300], BASE, Subject("shop"), 0, 18_300)
     assert len(merged) <= REPEATS_MAX + 1
     assert merged[1].message == "ran (and 9 more)"
+
+
+UPGRADED = (230, "upgrade finished")
+REBOOTED = (150, "the rolling reboot reboots n2")
+DOWN, BOOTING = (200, "node down"), (210, "node agent down")
+DAEMON_RESTART = "the daemon of node n2 restarted for the upgrade to 0.2"
+
+
+@pytest.mark.parametrize(
+    ("steps", "ready_s", "message", "is_failure"),
+    [
+        ((DOWN, BOOTING), 220, "node n2 is down", True),
+        ((BOOTING, UPGRADED), 240, DAEMON_RESTART, False),
+        ((BOOTING, (230, "upgrade failed")), 240, "node n2 is agent down", True),
+        ((DOWN, BOOTING, UPGRADED), 220, "node n2 is down", True),
+        ((REBOOTED, DOWN, BOOTING), 220, "node n2 restarted for the rolling reboot", False),
+        ((REBOOTED, DOWN, BOOTING), 900, "node n2 is down", True),
+    ],
+)
+def test_only_planned_work_that_went_well_is_no_failure(steps, ready_s, message, is_failure):
+    """A power loss keeps its words when the host boots, also during an upgrade."""
+    events = (
+        Event(n, at_s, EventKind.NODE, WARNING, "node n2", f"node n2 is {reason[5:]}", reason)
+        for n, (at_s, reason) in enumerate(steps)
+    )
+    snapshot = replace(
+        with_events(*events),
+        upgrade=Upgrade("u", "0.2", UpgradePhase.DONE, started_unix_s=120),
+        reboot=Reboot("r", RebootPhase.DONE, timeout_s=600),
+    )
+    stored = [*find_marks(None, snapshot), build_recovery_mark("n2", ready_s)]
+    (mark,) = select_marks(stored, snapshot, Subject(node="n2"), 100, 1000)
+    assert (mark.message, mark.is_failure, mark.end_unix_s) == (message, is_failure, ready_s)

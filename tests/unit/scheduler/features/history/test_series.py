@@ -320,3 +320,15 @@ def test_an_invalid_range_is_refused(request_fields):
     """Backwards, not a number, too long, or with too few or too many points."""
     with pytest.raises(InvalidRequest):
         choose_grid(*request_fields, 60.0 * START)
+
+
+def test_gaps_are_separate_and_exact_at_every_step(tmp_path):
+    """The time before the first data is no gap, and one that lasts ends now."""
+    leader = Leader(tmp_path)
+    for minute in range(365):
+        is_down = minute < 3 or 23 <= minute < 53 or minute == 130 or minute >= 362
+        leader.sample(down=(1,) * is_down)
+    for step, count in ((1, 400), (20, 20), (180, 3), (360, 2)):
+        gaps = leader.query(Query(N1), step, count).total.gaps
+        minutes = [(gap.start_unix_s / 60 - START, gap.end_unix_s / 60 - START) for gap in gaps]
+        assert minutes == [(23, 53), (130, 131), (362, 365)]
