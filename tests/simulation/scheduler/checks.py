@@ -11,6 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from dray.cluster.exits import STOPPED_EXIT_CODE
 from dray.model import (
     Assignment,
     Availability,
@@ -26,7 +27,6 @@ from dray.model import (
     UpdateOrder,
 )
 from dray.names import NodeId, TaskId
-from dray.scheduler.planning.reconcile.jobs import STOPPED_EXIT_CODE
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import KeyKind, parse_key
