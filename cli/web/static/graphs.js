@@ -7,11 +7,13 @@ const HEIGHT = 168;
 const MARGIN = { left: 72, right: 10, top: 18, bottom: 22 };
 const TICK_SPACING_MIN = 56; // pixels
 const DRAG_MIN = 8; // pixels; less is a click
+const MARK_WIDTH = 10; // pixels
+const MARK_SHIFTS = [0, ...[1, 2, 3, 4, 5, 6, 7, 8].flatMap((shift) => [shift, -shift])]; // in widths
 const RANGE_S_MIN = 600;
 const COLOUR_COUNT = 8;
 const LISTED_MARKS_MAX = 8;
 const TICK_MINUTES = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1440, 2880, 10080];
-const SYMBOL_BY_KIND = { release: "▲", job: "●", restart: "↻", backup: "■", node: "✕" };
+const SYMBOL_BY_KIND = { release: "▲", job: "●", restart: "↻", stop: "↻", start: "↻", backup: "■", node: "✕" };
 
 const dayFormat = new Intl.DateTimeFormat([], { month: "short", day: "numeric" });
 const clockFormat = new Intl.DateTimeFormat([], CLOCK);
@@ -134,13 +136,18 @@ class Chart {
       shapes.push(svg("path", { class: "grid", d: `M${x} ${getY(0)}v4` }));
       if (x < this.width - 20) shapes.push(svg("text", { x, y: HEIGHT - 5, "text-anchor": "middle" }, (isDay ? dayFormat : clockFormat).format(date)));
     }
-    const taken = []; // of marks that overlap, the most notable is drawn
+    // Close marks share a symbol if they look the same. Other symbols move aside, and their lines stay.
+    const drawn = [];
     for (const mark of marks.toSorted((a, b) => rankMark(b) - rankMark(a))) {
       const x = this.getXAt(mark.at), name = classifyMark(mark);
       if (mark.kind === "node" && mark.end) shapes.push(this.drawBand(x, this.getXAt(mark.end), "outage"));
-      if (taken.some((other) => Math.abs(other - x) < 9)) continue;
-      taken.push(x);
-      shapes.push(svg("text", { class: name, x, y: MARGIN.top - 5, "text-anchor": "middle" }, getSymbol(mark)));
+      const look = name + getSymbol(mark);
+      if (drawn.some((other) => other.look === look && Math.abs(other.x - x) < MARK_WIDTH)) continue;
+      const isFree = (at) => at <= this.getX(count) && drawn.every((other) => Math.abs(other.place - at) > MARK_WIDTH - 1);
+      const place = MARK_SHIFTS.map((shift) => x + shift * MARK_WIDTH).find(isFree);
+      if (place === undefined) continue; // the most notable came first
+      drawn.push({ look, x, place });
+      shapes.push(svg("text", { class: name, x: place, y: MARGIN.top - 5, "text-anchor": "middle" }, getSymbol(mark)));
       if (rankMark(mark)) shapes.push(svg("path", { class: name, d: `M${x} ${MARGIN.top}V${getY(0)}` }));
     }
     for (const { points, colour } of lines.toSorted((a, b) => !!a.url - !!b.url)) {

@@ -73,6 +73,18 @@ def test_the_pointer_finds_each_cause_and_selects_a_range_that_leads_to_its_even
         assert read_range(page)[0] == pytest.approx(fake_history.RELEASE, abs=0.02)
 
 
+def test_marks_that_are_close_do_not_hide_each_other():
+    """On a phone, the hours of a week share a few pixels."""
+    with open_example(diagnose(Dashboard())) as page:
+        page.set_viewport_size({"width": 320, "height": 800})
+        visit(page, "/projects?project=shop&last=7d")
+        symbols = page.locator(".plot").first.locator("text.mark")
+        for symbol in "▲✕↻■":
+            expect(symbols.filter(has_text=symbol).first).to_be_visible()
+        places = {symbol.get_attribute("x") for symbol in symbols.all()}
+        assert len(places) == symbols.count()
+
+
 def test_the_keyboard_reads_values_and_selects_a_range():
     """A refresh keeps the focus."""
     dashboard = diagnose(Dashboard())
