@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.base.settings import OutputFormat
-from dray.cli.base.times import parse_time
 from dray.errors import InvalidRequest
+lazy from dray.cli.base.times import parse_time
 
 if TYPE_CHECKING:
     from dray.deploy.files import FileSelection
