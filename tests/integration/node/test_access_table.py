@@ -38,6 +38,7 @@ TABLE = {
         {"n1"},
         set(),
     ),
+    "ForwardWebhook": (node_pb2.ForwardWebhookRequest(node_id=NODE), {"n1"}, set()),
     "RenewGrants": (node_pb2.RenewGrantsRequest(cluster_id=CLUSTER, node_id=NODE), {"n1"}, set()),
     # It says only whether another host runs with the caller's own id.
     "CheckIdentity": (
